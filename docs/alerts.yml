@@ -134,6 +134,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Closed workflows of namespace {{ $labels.namespace }} are not being archived, so they do not expire. The nodes' logs have the error."
+      - alert: EverlogStoreMissing
+        expr: everlog_cluster_check_failing{check=~"archive|backup_target"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the {{ $labels.check }} of its cluster. `everlog cluster status` has the cause."
       - alert: EverlogCallsFailing
         expr: sum(rate(service_errors[5m])) / sum(rate(service_requests{service_name="frontend"}[5m])) > 0.05
         for: 5m

@@ -614,7 +614,7 @@ impl Tables {
     }
 
     /// A counter that grows whenever data is [marked](Scope::Marked) for erasure.
-    pub(crate) fn marks(&self) -> u64 {
+    pub fn marks(&self) -> u64 {
         self.shared.layers.read().marks
     }
 

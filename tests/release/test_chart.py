@@ -272,7 +272,9 @@ def restore(cluster, load: Load):
         assert cluster.env["BACKUP"] in step(cluster, take("backup list"))
         step(cluster, take("backup verify"))
         step(cluster, command)
-    start_all(cluster)
+        start_all(cluster)
+        await_health(cluster)
+        step(cluster, take("cluster promote"))
 
 
 def stop_all(cluster):

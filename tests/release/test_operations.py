@@ -85,6 +85,7 @@ def test_backup_and_restore(terminal, guide, practice_cluster):
         terminal.run(take("everlog restore"))
         terminal.run(take("start_node"))
         restored = terminal.poll(take(STATUS), until=THREE_READY)
+        assert "replaces its original" in terminal.run(take("cluster promote"))
     assert set(re.findall(r"Running +(\S+)", restored)) == {"order-1", "in-increment"}
 
 

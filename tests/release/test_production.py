@@ -114,7 +114,8 @@ def test_recipe(site):
         # A node that starts too early must join as well.
         site.machines.ssh("node-3", "systemctl start everlog")
         site.sh(take("everlog restore"))
-    site.await_health()
+        site.await_health()
+        site.sh(take("cluster promote"))
     eventually(lambda: site.sh("temporal operator cluster health"), "the load balancer")
     # The calls after the backup are lost, and the checker must notice that. It reports whichever it finds first: a
     # workflow that started after the backup, or the later calls of one that was open.

@@ -159,6 +159,7 @@ pub fn namespace(name: &str, id: &str) -> Namespace {
         restore: None,
         wants_archival: [false; 2],
         archival_uris: Default::default(),
+        has_wanted_archival: false,
         import: None,
         retention: Duration::from_secs(24 * 60 * 60),
     }

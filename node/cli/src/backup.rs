@@ -107,7 +107,7 @@ pub(super) fn run(Options { node, key_file, key_command, output, command }: Opti
         Command::Verify { source } => {
             let (mut target, name) = find(&source, keys)?;
             let (json, text) = describe("is intact", &target.verify(&name)?.0);
-            output.result(json, text);
+            output.result_lines(json, text);
             Ok(())
         }
         Command::Status => runtime.block_on(status(&node.address()?, output)),
@@ -131,22 +131,14 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     }
 
     let (mut target, name) = find(&options.source, &config.encryption)?;
-    let (summaries, keys) = backup::restore::restore(&config, &mut target, &name)?;
+    let summaries = backup::restore::restore(&config, &mut target, &name)?;
 
-    let (mut json, mut text) = describe("is restored", &summaries);
-    json["api_keys"] =
-        keys.iter().map(|key| json!({ "name": key.name, "roles": key.permissions })).collect();
-    if !keys.is_empty() {
-        text += "These API keys are valid again, even if they were revoked after the backup; \
-                 see `everlog key revoke`:\n";
-        text.extend(
-            keys.iter().map(|key| format!("  {}  {}\n", key.name, key.permissions.join(" "))),
-        );
-    }
+    let (json, mut text) = describe("is restored", &summaries);
     text += "Start `everlog server` with the same options, and then the other nodes with empty directories. \
-             Those that are not in `peers` need `--join`.";
-
-    options.output.result(json, text);
+             Those that are not in `peers` need `--join`.\n\
+             The cluster is a copy without effects outside itself, and rejects the backup's API keys. \
+             If it replaces the original, run `everlog cluster promote`.";
+    options.output.result_lines(json, text);
     Ok(())
 }
 
@@ -175,16 +167,16 @@ fn create(
     }
 
     let mut target = Target::new(target, keys)?.with_progress(show_progress);
+    target.create()?;
     let mut base = String::new();
     if is_incremental {
         let newest = target.of_cluster(&status.cluster_id)?.pop();
-        base =
-            serde_json::to_string(&target.base(newest.as_ref(), Backup::default().increments_max))?;
+        base = serde_json::to_string(&target.base(newest.as_ref(), &Backup::default()))?;
     }
 
     let summary = target.save(|file| fetch(address, base, file))?;
     let (json, text) = describe("is written", &[summary]);
-    output.result(json, text);
+    output.result_lines(json, text);
     Ok(())
 }
 
@@ -241,7 +233,7 @@ fn list(location: &str, keys: &Encryption, output: Output) -> Result<()> {
     }
 
     let headers = ["FILE", "SIZE", "KIND", "CLUSTER", "SHARDS", "VERSION"];
-    output.result(json!({ "backups": objects }), format::table(&headers, rows));
+    output.result_lines(json!({ "backups": objects }), format::table(&headers, rows));
     Ok(())
 }
 
@@ -263,7 +255,7 @@ async fn status(address: &str, output: Output) -> Result<()> {
     let mut text = format!("a backup is written to {target} every {}\n", duration(every_seconds));
     text.extend(age.map(|age| format!("the latest backup is {} old", duration(age))));
     let json = json!({ "target": target, "every_seconds": every_seconds, "age_seconds": age, "error": error });
-    output.result(json, text);
+    output.result_lines(json, text);
 
     ensure!(error.is_none(), "the last attempt failed: {}", error.unwrap_or_default());
     let age = age.context("no backup has been taken yet")?;
@@ -335,7 +327,7 @@ fn to_json(header: &Header) -> Value {
     json!({
         "file": header.name(), "kind": kind(header), "base": header.base, "time": header.time.proto().to_string(),
         "cluster": header.cluster_id, "shards": header.ends.len(), "version": header.release,
-        "full_because": header.full_because,
+        "full_because": header.full_because, "scheduled": header.is_scheduled,
     })
 }
 

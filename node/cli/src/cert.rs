@@ -24,7 +24,7 @@ pub(super) struct Options {
     /// The certificate's common name. NAME.pem and NAME.key are written, replacing existing files.
     name: String,
     /// Additional DNS names and IP addresses (subject alternative names). For node certificates
-    /// only.
+    /// only. Without any, a certificate that is replaced keeps its own.
     hosts: Vec<String>,
     /// Output directory. The CA (ca.pem and ca.key) is created there if it does not exist.
     #[arg(long, default_value = "certs")]

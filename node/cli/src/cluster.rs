@@ -55,7 +55,10 @@ enum Command {
     Status {
         /// Exclude a cluster health check, such as `expiry`, from the exit code. Can be repeated.
         #[arg(long, value_name = "CHECK", value_delimiter = ',')]
-        #[arg(value_parser = ["leaders", "replicas", "admission", "damage", "history", "settings", "expiry", "time"])]
+        #[arg(value_parser = [
+            "leaders", "replicas", "admission", "damage", "history", "settings", "expiry", "time", "archive",
+            "backup_target",
+        ])]
         ignore: Vec<String>,
     },
     /// List the members with their addresses and states.
@@ -275,7 +278,8 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
 /// Describes a cluster in which only some nodes are encrypted.
 fn mixed_encryption(reports: &[NodeReport]) -> Option<String> {
     let statuses = reports.iter().flat_map(|report| &report.status);
-    let plain: Vec<u64> = statuses.clone().filter(|it| !it.encrypted).map(|it| it.node_id).collect();
+    let plain: Vec<u64> =
+        statuses.clone().filter(|it| !it.encrypted).map(|it| it.node_id).collect();
     (1..statuses.count()).contains(&plain.len()).then(|| {
         format!(
             "the cluster is only partly encrypted; replace these nodes with ones that have the key: {}",

@@ -20,6 +20,7 @@ mod import;
 mod members;
 mod namespace;
 mod objects;
+mod ownership;
 mod placement;
 mod settings;
 use std::{collections::BTreeMap, time::Duration};
@@ -56,6 +57,7 @@ pub use self::{
         SearchAttribute, archival_warning, standby_warning,
     },
     objects::{ObjectName, objects},
+    ownership::{COPY_WARNING, Ownership, inherit_ownership},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     settings::{
         SETTINGS_BYTES_MAX, SettingChange, SettingName, SettingValues, SettingsEdit, StoredSettings,
@@ -224,6 +226,12 @@ pub enum Request {
         id: NamespaceId,
         is_discarded: bool,
     },
+    /// Lets a restored cluster replace its original.
+    PromoteCopy,
+    /// Records that a backup target has the marker of this cluster.
+    AddBackupTarget {
+        target: String,
+    },
 }
 
 impl Request {
@@ -370,6 +378,8 @@ fn decide_unchecked(
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
         Request::CreateApiKey(key) => api_keys::create(cluster, key),
         Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
+        Request::PromoteCopy => Ok(ownership::promote(cluster, ctx.now)),
+        Request::AddBackupTarget { target } => Ok(ownership::add_backup_target(cluster, target)),
         Request::ChangeSettings(edit) => settings::edit(cluster, edit),
         Request::AnnounceSettings { node, values } => settings::announce(cluster, *node, values),
         Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),

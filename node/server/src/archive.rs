@@ -1,31 +1,46 @@
 //! The archive: closed runs in a directory or an object store, for longer than their retention.
 //!
 //! ```text
+//! URI/cluster_id=ID/EPOCH
 //! URI/namespace_id=ID/history/day=2027-01-02/FIRST_LAST_BATCH_NONCE.jsonl.gz
-//!                     history-index/PAGE_NONCE.index
+//!                     history-index/PAGE_NONCE_v2.index
 //!                     visibility/...
 //!                     visibility-index/...
 //! ```
 //!
 //! The [`archiver`] writes the runs of a namespace in batches. Each [`batch`] adds [`object`]s with
-//! [`line`](mod@line)s of JSON, and then entries to an [`index`]. Only then are its runs allowed to expire.
+//! [`line`](mod@line)s of JSON, and then entries to an [`index`], and reads both back. Only then are
+//! its runs allowed to expire. It writes only while the store has the cluster's
+//! [marker](crate::owner), for which a [`monitor`] on every node looks too.
 //!
-//! No file is ever changed, and the nodes keep nothing about the archive. So two archivers that
-//! overlap do no harm, and a cluster that is restored from a backup still has all of it. The price
-//! is that a batch which is interrupted is written again; the [`read`]ers drop such duplicates.
+//! The nodes keep nothing about the contents of the archive, so a cluster that is restored from a
+//! backup still has all of it. A batch that is repeated finds its earlier lines by their close
+//! times. Two archivers that overlap can still write a run twice; the [`read`]ers drop such
+//! duplicates. Only a [`removal`] changes a file.
 
 mod archiver;
 mod batch;
+mod deletion;
+mod histories;
 mod index;
 mod line;
+mod monitor;
 mod object;
 mod read;
+mod removal;
 #[cfg(test)]
 mod scenarios;
-mod store;
 mod stores;
+mod waiting;
 
-pub(crate) use self::{
-    archiver::{register, supervise},
-    stores::Archives,
-};
+use std::sync::Arc;
+
+use everlog_runtime::drivers::rpc::Handlers;
+
+pub(crate) use self::{archiver::supervise, monitor::monitor, stores::Archives};
+
+pub(crate) fn register(handlers: &mut Handlers, archives: &Arc<Archives>) {
+    waiting::register(handlers, &archives.context);
+    archiver::register(handlers, archives);
+    deletion::register(handlers, archives);
+}

@@ -2,19 +2,29 @@
 //!
 //! All methods block on the current Tokio runtime, so they must be called from a blocking thread.
 
+mod connector;
+
 use std::{
     io::{self, Read, Write},
     ops::Range,
     sync::Arc,
+    time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use bytes::{Buf as _, Bytes};
-use object_store::{ObjectStore, ObjectStoreExt as _, buffered::BufWriter, path::Path as Key};
+use object_store::{
+    ObjectStore, ObjectStoreExt as _, ObjectStoreScheme, RetryConfig, aws::AmazonS3Builder,
+    azure::MicrosoftAzureBuilder, buffered::BufWriter, gcp::GoogleCloudStorageBuilder,
+    path::Path as Key,
+};
 use tokio::{io::AsyncWriteExt as _, runtime::Handle};
 
-/// Prefixes of the environment variables that configure object stores.
-const VARIABLES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+use self::connector::Connector;
+
+/// The time within which a failed request is repeated, up to ten times. It counts from the first
+/// attempt, so it must outlast the upload of a part.
+const RETRY_TIMEOUT: Duration = Duration::from_hours(6);
 /// Minimum part size of a multipart upload, and the size of every ranged read after the first.
 const PIECE_BYTES: u64 = 8 << 20;
 /// The first ranged read is small, because most callers need only the header.
@@ -31,16 +41,24 @@ impl Bucket {
     /// `location` is a URL such as `s3://bucket/dir`. Credentials come from the environment.
     pub(crate) fn open(location: &str) -> Result<Self> {
         crate::tls::prepare();
-        let variables =
-            std::env::vars().filter(|(name, _)| VARIABLES.iter().any(|it| name.starts_with(it)));
         let url: reqwest::Url =
             location.parse().with_context(|| format!("{location} is not a URL"))?;
-        ensure!(
-            ["s3", "gs", "az"].contains(&url.scheme()),
-            "{location} is not an s3://, gs:// or az:// URL"
-        );
-        let (store, dir) = object_store::parse_url_opts(&url, variables)?;
-        Ok(Self { store: store.into(), dir })
+
+        let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        // The builders share no trait.
+        macro_rules! build {
+            ($builder:ty) => {{
+                let builder = <$builder>::from_env().with_url(location).with_retry(retry);
+                Arc::new(builder.with_http_connector(Connector).build()?)
+            }};
+        }
+        let store: Arc<dyn ObjectStore> = match url.scheme() {
+            "s3" => build!(AmazonS3Builder),
+            "gs" => build!(GoogleCloudStorageBuilder),
+            "az" => build!(MicrosoftAzureBuilder),
+            _ => bail!("{location} is not an s3://, gs:// or az:// URL"),
+        };
+        Ok(Self { store, dir: ObjectStoreScheme::parse(&url)?.1 })
     }
 
     /// The name and the size in bytes of every object and directory in a directory, which is empty
@@ -140,7 +158,7 @@ impl<R: Read> Read for Tee<'_, R> {
     }
 }
 
-/// Reads an object by ranged requests: a single request for a large object would time out.
+/// Reads an object by ranged requests, so that a reader may pause, or stop after the header.
 struct Download {
     store: Arc<dyn ObjectStore>,
     key: Key,

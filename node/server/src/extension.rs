@@ -96,8 +96,8 @@ impl Extension for Server {
         console::register(handlers, node, context, &backups);
         import::register(handlers, context);
         quarantine::register(handlers, context);
-        archive::register(handlers, context);
-        let archives = Arc::new(Archives::new(context.clone()));
+        let archives = Arc::new(Archives::new(context.clone(), node.dir.is_encrypted()));
+        archive::register(handlers, &archives);
         Box::new(ServerOperations {
             node: node.clone(),
             context: context.clone(),
@@ -120,7 +120,7 @@ impl Operations for ServerOperations {
     }
 
     fn routes(&self, frontend: &Frontend, eraser: Eraser) -> Result<PortRoutes> {
-        let ServerOperations { node, context, backups, .. } = self;
+        let ServerOperations { node, context, backups, archives } = self;
         let console = Console {
             context: context.clone(),
             admin: node.admin.clone(),
@@ -129,6 +129,7 @@ impl Operations for ServerOperations {
         let operator = Operator {
             context: context.clone(),
             backups: backups.clone(),
+            archives: archives.clone(),
             eraser,
             disk_space: node.disk_space.clone(),
         };
@@ -155,10 +156,13 @@ impl Operations for ServerOperations {
     }
 
     fn spawn_tasks(&self, tasks: &mut Supervisor<'static>) -> Result<()> {
-        let Node { config, metrics, .. } = &self.node;
+        let Node { config, metrics, cluster_health, .. } = &self.node;
         tasks.spawn("archival", archive::supervise(self.archives.clone(), metrics.clone()));
+        tasks.spawn("archives", archive::monitor(self.archives.clone(), cluster_health.clone()));
         if !config.backup.target.is_empty() {
             let target = Target::new(&config.backup.target, &config.encryption)?;
+            let backups = self.backups.clone();
+            cluster_health.check("backup_target", move || backups.check_target());
             tasks.spawn("backup", schedule::run(self.backups.clone(), target, metrics.clone()));
         }
         Ok(())

@@ -17,6 +17,8 @@ pub mod join;
 mod jwt;
 mod listener;
 mod outbound;
+mod owner;
+mod store;
 pub mod tls;
 pub mod traces;
 pub mod ui;

@@ -13,6 +13,7 @@ use everlog_api::{
     checks::dynamic_config::DynamicConfig,
     nexus::{self, content, failure, header},
 };
+use everlog_common::weak_map::WeakMap;
 use everlog_engine::workflow::{
     decide::nexus::with_namespace,
     message::{Message, MessageKey},
@@ -35,7 +36,7 @@ use everlog_proto::{
 use everlog_runtime::{
     drivers::{
         nexus::call::{OutboundHttp, USER_AGENT, call_error, failed, is_retryable, known_links},
-        permits::{Permit, PermitPool, WeakMap},
+        permits::{Permit, PermitPool},
     },
     net::open_files,
 };

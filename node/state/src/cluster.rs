@@ -9,6 +9,7 @@ pub mod endpoints;
 mod format_20;
 pub mod members;
 pub mod namespace;
+pub mod ownership;
 pub mod placement;
 pub mod rows;
 pub mod settings;
@@ -40,6 +41,7 @@ pub use self::{
     endpoints::Endpoint,
     members::{Member, MemberState},
     namespace::{Namespace, SYSTEM_NAMESPACE_ID},
+    ownership::Ownership,
     placement::ShardPlacement,
     settings::StoredSettings,
     signing_key::SigningKey,
@@ -71,6 +73,7 @@ pub struct Cluster {
     pub signing_key: SigningKey,
     /// Replaced only when it changes.
     pub settings: Arc<StoredSettings>,
+    pub ownership: Arc<Ownership>,
     /// The ids of the soft-deleted and standby namespaces. Not stored; replaced only when it
     /// changes.
     pub suspended: Arc<BTreeSet<NamespaceId>>,
@@ -122,6 +125,7 @@ pub enum Record {
     SigningKey(SigningKey),
     TaskQueueDeleted(TaskQueueId),
     Settings(StoredSettings),
+    Ownership(Ownership),
 }
 
 /// Applies a committed record. This cannot fail.
@@ -156,6 +160,7 @@ pub fn apply(cluster: &mut Cluster, record: &Record) {
         Record::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
         Record::SigningKey(key) => cluster.signing_key = *key,
         Record::Settings(settings) => cluster.settings = Arc::new(settings.clone()),
+        Record::Ownership(ownership) => cluster.ownership = Arc::new(ownership.clone()),
     }
 }
 

@@ -24,7 +24,7 @@ def object_store(t):
 
 
 def objects(s3):
-    return s3.list_objects_v2(Bucket=BUCKET).get("Contents", [])
+    return [it for it in s3.list_objects_v2(Bucket=BUCKET).get("Contents", []) if it["Key"].endswith(".backup")]
 
 
 def kinds(t):

@@ -95,6 +95,7 @@ FAULTS = [
     ("HighFileDescriptorUsage", {"process_open_fds": 80}),
     ("BackupOverdue", {BACKUP: 0}),
     ("ArchivalDelayed", {'everlog_archival_delay_seconds namespace="shop"': "0+60"}),
+    ("StoreMissing", {'everlog_cluster_check_failing check="archive"': 1}),
     ("WorkflowsFailed", {problems("WORKFLOW_FAILED"): 60}),
     ("ScheduleFailing", {problems("SCHEDULE_FAILING"): 1}),
     ("CallsFailing", {ERRORS: "0+20"}),

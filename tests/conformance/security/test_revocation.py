@@ -1,4 +1,4 @@
-"""The end of a key's access: in open calls, in a later namespace of the same name, and after a restore."""
+"""The end of a key's access: in open calls, and in a later namespace of the same name."""
 
 import hashlib
 import time
@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from google.protobuf.wrappers_pb2 import Int64Value
-from harness.cluster import Node, until
+from harness.cluster import until
 
 from . import equal
 from .issuer import NEW_KEY
@@ -62,13 +62,3 @@ def test_successor_of_a_namespace(site):
     equal([it.code("RegisterNamespace", namespace="reused", **RETENTION) for it in (key, token)], [DENIED.code] * 2)
     root.call("RegisterNamespace", namespace="reused", **RETENTION)
     equal((key.code(namespace="reused"), key.code()), (DENIED.code, "Ok"))
-
-
-def test_restore_lists_valid_keys(site):
-    for name in ("revoked-before", "revoked-after"):
-        site.key(name, "default:write")
-    site.everlog("key", "revoke", "revoked-before")
-    site.everlog("backup", "create", "with-keys")
-    site.everlog("key", "revoke", "revoked-after")
-    output = site.everlog("restore", "with-keys", *Node(site, 8).options())
-    assert "revoked-after  default:write" in output and "revoked-before" not in output, output

@@ -54,6 +54,12 @@ pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, 
     }
 
     let known = find().ok_or_else(unknown)?;
+    if backend.metadata.state().ownership.suspends(&known) {
+        return Err(Status::unauthenticated(format!(
+            "API key {name} is from a backup, and is suspended until `everlog cluster promote`"
+        )));
+    }
+
     backend.wait_for_time().await?;
     if backend.node.now() < known.expires {
         Ok(known)

@@ -6,11 +6,18 @@ use everlog_types::key::RunKey;
 
 use super::ListPage;
 
-/// Reads of the archive. Each may wait for an object store that does not respond.
+/// Calls to the archive. Each may wait for an object store that does not respond.
 #[tonic::async_trait]
 pub trait Archive: Send + Sync {
-    /// Checks that the store of a URI can be read, before a namespace is bound to it.
-    async fn check(&self, namespace: &str, dataset: Dataset, uri: &str) -> Result<(), Reject>;
+    /// Marks the store of a URI as this cluster's, before a namespace is bound to it. Fails unless
+    /// it can be listed, written, read and deleted from.
+    async fn claim(&self, namespace: &str, dataset: Dataset, uri: &str) -> Result<(), Reject>;
+
+    /// Removes a run that has expired. Returns whether the archive had it.
+    async fn delete(&self, namespace: &Namespace, run: &RunKey) -> Result<bool, Reject>;
+
+    /// Tells the archiver of a namespace that a deletion is waiting for it.
+    fn hurry(&self, namespace: &Namespace);
 
     /// The page of a run's history that contains an event, or else its last page. `None`
     /// if the run is not archived.

@@ -15,7 +15,10 @@ mod rate_limit;
 mod settings;
 mod values;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use everlog_engine::{
     base::limits::Limits,
@@ -23,6 +26,7 @@ use everlog_engine::{
     deployment::request::DrainageTimes,
 };
 use everlog_proto::api::enums::v1::TaskQueueType;
+use everlog_types::id::NamespaceId;
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
@@ -40,6 +44,8 @@ pub struct DynamicConfig {
     loaded: SetOnce<()>,
     /// See [`DynamicConfig::suggest_continue_as_new`].
     suggested_events: watch::Sender<Option<i64>>,
+    /// See [`DynamicConfig::set_found_archives`].
+    found_archives: Mutex<HashSet<NamespaceId>>,
 }
 
 #[derive(Debug, Default)]
@@ -146,6 +152,12 @@ impl DynamicConfig {
         self.suggested_events.send_replace(events);
     }
 
+    /// Sets the namespaces whose archive this node has found. The runs of no other namespace with
+    /// archival expire.
+    pub fn set_found_archives(&self, namespaces: HashSet<NamespaceId>) {
+        *self.found_archives.lock() = namespaces;
+    }
+
     /// Returns the engine's limits for a namespace, including its retention and archival.
     pub fn limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let mut limits = self.configured_limits(namespace);
@@ -162,14 +174,23 @@ impl DynamicConfig {
         let mut cached = current.limits.lock();
         let retention = namespace.retention;
         let archived_datasets = namespace.archived_datasets();
+        let has_archive = namespace.has_archive();
+        let is_archive_missing = has_archive && !self.found_archives.lock().contains(&namespace.id);
         if let Some(limits) = cached.get(&namespace.name)
             && (limits.retention, limits.archived_datasets) == (retention, archived_datasets)
+            && (limits.has_archive, limits.is_archive_missing) == (has_archive, is_archive_missing)
         {
             return limits.clone();
         }
 
         let configured = current.of(&namespace.name).limits.clone();
-        let limits = Arc::new(Limits { retention, archived_datasets, ..configured });
+        let limits = Arc::new(Limits {
+            retention,
+            archived_datasets,
+            has_archive,
+            is_archive_missing,
+            ..configured
+        });
         cached.insert(namespace.name.clone(), limits.clone());
         limits
     }

@@ -1,14 +1,16 @@
-//! The archival settings of a namespace, and the list of its archived runs.
+//! The archival settings of a namespace, and the list and the deletion of its archived runs.
 
 use everlog_admission::give_up_seats;
 use everlog_engine::cluster::{Dataset, Namespace};
 use everlog_proto::api::{
+    common::v1::WorkflowExecution,
     enums::v1::ArchivalState,
     workflowservice::v1::{
         ListArchivedWorkflowExecutionsRequest, ListArchivedWorkflowExecutionsResponse,
     },
 };
-use tonic::Status;
+use everlog_types::key::WorkflowKey;
+use tonic::{Code, Status};
 
 use crate::{
     backend::Archive,
@@ -25,7 +27,8 @@ pub(super) fn archive_of<'a>(shared: &'a Shared, namespace: &str) -> Option<&'a 
 }
 
 /// Checks the URIs of a registration or an update, by [`Dataset`], and fills in the default. A
-/// cluster without archival ignores them, as Temporal does.
+/// cluster without archival ignores them, as Temporal does, but keeps the runs that were to be
+/// archived.
 pub(super) async fn prepare(
     shared: &Shared,
     name: &str,
@@ -33,6 +36,12 @@ pub(super) async fn prepare(
     states: [ArchivalState; 2],
     uris: [&mut String; 2],
 ) -> Result<(), Status> {
+    if shared.archive.is_none() && states.contains(&ArchivalState::Enabled) {
+        return Err(Status::failed_precondition(
+            "cannot enable archival: an embedded node has no archive; use `everlog server`",
+        ));
+    }
+
     let allowed = shared.api(name).archival_prefixes.clone();
     for (dataset, uri) in Dataset::ALL.into_iter().zip(uris) {
         let Some((archive, default)) = archive_of(shared, name).zip(allowed.first()) else {
@@ -59,9 +68,36 @@ pub(super) async fn prepare(
         }
 
         give_up_seats();
-        archive.check(name, dataset, uri).await.map_err(status::of_reject)?;
+        archive.claim(name, dataset, uri).await.map_err(status::of_reject)?;
     }
     Ok(())
+}
+
+/// Extends a deletion to the archive. `stored` is its outcome in the run's shard.
+pub(super) async fn delete(
+    scope: &Scope,
+    execution: &WorkflowExecution,
+    stored: Result<(), Status>,
+) -> Result<(), Status> {
+    let Scope { call, namespace, .. } = scope;
+    let archive = call.shared.archive.as_deref();
+    let Some(archive) = archive.filter(|_| namespace.has_archive() && !call.forwarded) else {
+        return stored;
+    };
+
+    match stored {
+        Ok(()) => {
+            archive.hurry(namespace);
+            Ok(())
+        }
+        Err(missing) if missing.code() == Code::NotFound && !execution.run_id.is_empty() => {
+            give_up_seats();
+            let workflow = WorkflowKey::new(&namespace.id, &execution.workflow_id);
+            let found = archive.delete(namespace, &workflow.run(&execution.run_id)).await;
+            found.map_err(status::of_reject)?.then_some(()).ok_or(missing)
+        }
+        failed => failed,
+    }
 }
 
 pub(crate) async fn list(

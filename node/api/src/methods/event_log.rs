@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::{
+    admission::reads::{PAGE_BYTES, Source},
     backend::CallError,
     call::{CallResult, Scope, encode},
 };
@@ -106,11 +107,13 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
 
     let until = Instant::now() + scope.call.long_poll_timeout(WAIT_MAX);
     loop {
+        scope.reserve(Source::AllShards, PAGE_BYTES).await;
         let page = backend.event_log.read(&query).await?;
         if !request.wait || !page.events.is_empty() || Instant::now() >= until {
             return Ok(encode(&log.response(&scope.namespace.name, page)?));
         }
 
+        scope.read_slot().release();
         if page.is_caught_up {
             sleep(POLL_INTERVAL).await;
         }

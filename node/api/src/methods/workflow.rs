@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::links::request_link,
+    methods::{archival, links::request_link},
     route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader},
 };
 
@@ -96,8 +96,9 @@ pub(crate) async fn terminate(
 
 pub(crate) async fn delete(scope: Scope, request: DeleteWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
-    let deletion = Request::Delete { run_id: execution.run_id };
-    submit(&scope, &execution.workflow_id, Retry::Unsafe, deletion).await?;
+    let deletion = Request::Delete { run_id: execution.run_id.clone() };
+    let stored = submit(&scope, &execution.workflow_id, Retry::Unsafe, deletion).await;
+    archival::delete(&scope, &execution, stored).await?;
     Ok(encode(&DeleteWorkflowExecutionResponse {}))
 }
 

@@ -3,17 +3,19 @@
 use std::{
     fs,
     io::Write as _,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use everlog_common::config::PEER_NAME;
 use everlog_util::text;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
+use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 use super::{Holder, Options};
 
@@ -68,6 +70,11 @@ pub(crate) fn issue(
     let issuer = Issuer::from_ca_cert_pem(&text::read(certificate)?, key)?;
 
     if holder == Holder::Node {
+        let [renewed, _] = files(dir, name);
+        if hosts.is_empty() && renewed.exists() {
+            hosts = hosts_of(&renewed)?;
+            hosts.retain(|host| host != name && host != PEER_NAME);
+        }
         hosts.push(name.to_owned());
     }
     if holder != Holder::Client {
@@ -82,6 +89,28 @@ pub(crate) fn issue(
         wanted.extended_key_usages.push(Purpose::ServerAuth);
     }
     save(dir, name, &wanted.signed_by(&key, &issuer)?, &key)
+}
+
+/// The DNS names and IP addresses of a certificate.
+fn hosts_of(path: &Path) -> Result<Vec<String>> {
+    let unreadable = || format!("cannot read the hosts of {}; name them", path.display());
+    let text = text::read(path)?;
+    let (_, pem) = parse_x509_pem(text.as_bytes()).ok().with_context(unreadable)?;
+    let certificate = pem.parse_x509().with_context(unreadable)?;
+
+    let names = certificate.subject_alternative_name().with_context(unreadable)?;
+    let hosts =
+        names.iter().flat_map(|it| &it.value.general_names).filter_map(|name| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                Some(
+                    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string(),
+                )
+            }
+            _ => None,
+        });
+    Ok(hosts.collect())
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
@@ -112,11 +141,21 @@ fn save(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair)
 
 #[cfg(test)]
 mod tests {
-    use anyhow::Context as _;
     use everlog_common::config::{ANY_NAME, Mode, Tls};
     use tokio::io::{BufReader, duplex};
 
     use super::*;
+
+    #[test]
+    fn a_renewal_without_hosts_keeps_them() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        for hosts in [vec!["db.example".into(), "10.0.0.1".into(), "::1".into()], Vec::new()] {
+            issue(dir.path(), Holder::Node, "node", hosts, 1)?;
+            let hosts = hosts_of(&dir.path().join("node.pem"))?;
+            assert_eq!(hosts, ["db.example", "10.0.0.1", "::1", "node", PEER_NAME]);
+        }
+        Ok(())
+    }
 
     #[tokio::test]
     async fn a_bundle_with_a_byte_order_mark_admits_the_clients_of_both_authorities() -> Result<()>

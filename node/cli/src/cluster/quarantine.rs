@@ -119,7 +119,11 @@ fn print(it: &QuarantinedEntity) {
     let EntityName { kind, namespace, id } = it.entity.clone().unwrap_or_default();
     outln!("{kind} {id:?} of namespace {namespace:?}");
     outln!("  since {}, by entry {} of shard {}, term {}", since(it), it.index, it.shard, it.term);
-    outln!("  {}; {} bytes were not applied", crate::format::printable(&it.reason), it.change.len());
+    outln!(
+        "  {}; {} bytes were not applied",
+        crate::format::printable(&it.reason),
+        it.change.len()
+    );
 }
 
 fn to_json(it: &QuarantinedEntity) -> serde_json::Value {

@@ -122,7 +122,9 @@ impl LocalCluster {
             let text = config.to_toml()?;
             disk::at(&config.data_dir)
                 .create_private()
-                .and_then(|()| disk::private::write(&config.data_dir.join(CONFIG_FILE), text.as_bytes()))
+                .and_then(|()| {
+                    disk::private::write(&config.data_dir.join(CONFIG_FILE), text.as_bytes())
+                })
                 .with_context(|| format!("cannot prepare {}", config.data_dir.display()))?;
         }
 

@@ -17,7 +17,9 @@ use everlog_proto::{
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use super::source::{call, describe, find, history_page, is_disabled, successor, try_call, unreadable};
+use super::source::{
+    call, describe, find, history_page, is_disabled, successor, try_call, unreadable,
+};
 use crate::{
     client::{Client, TIMEOUT},
     print_error,

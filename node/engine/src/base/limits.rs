@@ -123,6 +123,10 @@ pub struct Limits {
     pub failed_retention: Duration,
     /// The datasets in which closed runs are archived; the namespace's own setting.
     pub archived_datasets: Datasets,
+    /// Whether an archive may have runs of the namespace, so that a deletion must reach it.
+    pub has_archive: bool,
+    /// Whether this node has not found one of `archived_datasets`, which may have lost its runs.
+    pub is_archive_missing: bool,
     /// A time that has certainly passed, while the clock may be ahead. See [`Limits::may_expire`].
     pub certain_time: Option<Time>,
     /// Whether the namespace has reached the hard limit of `quota.storedBytes`.
@@ -256,6 +260,8 @@ impl Default for Limits {
             retention: Duration::from_secs(24 * 60 * 60),
             failed_retention: Duration::ZERO,
             archived_datasets: Datasets::NONE,
+            has_archive: false,
+            is_archive_missing: false,
             certain_time: None,
             is_storage_full: false,
             is_low_on_disk: false,

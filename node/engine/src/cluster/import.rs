@@ -59,7 +59,7 @@ pub(super) fn prepare(
         data: info.data,
         ..Default::default()
     };
-    // The source's wish for archival leads to a warning, but it never disables the archival here.
+    // The source's wish for archival keeps the runs from expiring. It never disables archival here.
     let wish =
         |state: ArchivalState| if state == ArchivalState::Enabled { state as i32 } else { 0 };
     let request = UpdateNamespaceRequest {

@@ -71,6 +71,7 @@ pub(super) fn register(
         import: None,
         wants_archival: [false; 2],
         archival_uris: Default::default(),
+        has_wanted_archival: false,
     };
     set_archival(
         &mut namespace,
@@ -172,6 +173,7 @@ fn set_archival(
 ) -> Result<(), Reject> {
     for (is_wanted, state) in namespace.wants_archival.iter_mut().zip(states) {
         if state != ArchivalState::Unspecified {
+            namespace.has_wanted_archival |= *is_wanted && state != ArchivalState::Enabled;
             *is_wanted = state == ArchivalState::Enabled;
         }
     }
@@ -193,8 +195,8 @@ pub fn archival_warning(namespace: &Namespace) -> Option<String> {
     };
     (Dataset::ALL.into_iter().any(lacks_uri) && !namespace.is_deleted()).then(|| {
         format!(
-            "namespace {} asks for archival, but has no URI for it: its workflows are gone after the retention \
-             period. Set `archival.allowedPrefixes` and enable archival again, or set its states to `disabled`",
+            "namespace {} asks for archival, but has no URI for it: its closed workflows do not \
+             expire. Set `archival.allowedPrefixes` and enable archival again, or set its states to `disabled`",
             namespace.name
         )
     })

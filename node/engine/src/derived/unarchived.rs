@@ -1,4 +1,6 @@
-//! Finds the closed runs that are waiting to be archived, and derives their visibility rows.
+//! Finds the closed runs that are waiting for the archiver, and derives their visibility rows.
+
+use std::sync::Arc;
 
 use everlog_state::{
     base::{
@@ -6,6 +8,7 @@ use everlog_state::{
         rows::{self, Kind},
     },
     entity::{Entity, quarantine},
+    workflow::execution::{Archival, Execution},
 };
 use everlog_types::id::{BlockId, NamespaceId};
 use serde::{Deserialize, Serialize};
@@ -24,6 +27,9 @@ pub struct Unarchived {
     pub rows: Vec<Row>,
     /// The position after which the next page begins. `None` on the last page.
     pub next: Option<Vec<u8>>,
+    /// The runs to remove from the archive. They come before all others.
+    #[serde(rename = "+deleted", default, skip_serializing_if = "codec::is_default")]
+    pub deleted: Vec<Row>,
 }
 
 impl Unarchived {
@@ -47,9 +53,11 @@ impl Unarchived {
         let mut page = Unarchived::default();
         let mut bytes = 0;
         for (count, position) in (1..).zip(positions) {
-            if let Some(row) = row_at(stored, namespace_id, &position) {
+            if let Some(run) = run_at(stored, namespace_id, &position) {
+                let row = Row::for_archive(&run);
                 bytes += codec::size(&row);
-                page.rows.push(row);
+                let is_deleted = run.archival == Archival::Deleting;
+                if is_deleted { &mut page.deleted } else { &mut page.rows }.push(row);
             }
             if count == runs_max || bytes >= PAGE_BYTES_MAX {
                 page.next = Some(position);
@@ -60,12 +68,15 @@ impl Unarchived {
     }
 }
 
-fn row_at(stored: &dyn Stored, namespace_id: &NamespaceId, position: &[u8]) -> Option<Row> {
+fn run_at(
+    stored: &dyn Stored,
+    namespace_id: &NamespaceId,
+    position: &[u8],
+) -> Option<Arc<Execution>> {
     let run = rows::parse_ranked_run(namespace_id, position)?;
     if stored.get(&quarantine::row_key(&Entity::Workflow(run.workflow.clone()))).is_some() {
         return None;
     }
 
-    let execution = read::execution(stored, &run)?;
-    execution.awaits_archival().then(|| Row::for_archive(&execution))
+    read::execution(stored, &run).filter(|execution| execution.awaits_archival())
 }

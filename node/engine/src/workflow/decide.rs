@@ -132,6 +132,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::Delete { .. } => delete::delete(tx),
         Request::Expire { .. } => retention::expire(tx),
         Request::EndArchival { datasets, .. } => retention::end_archival(tx, *datasets),
+        Request::EndArchivedDeletion { .. } => retention::end_archived_deletion(tx),
         Request::ResetSticky { .. } => workflow_task::reset_sticky(tx),
 
         Request::StartWorkflowTask(request) => workflow_task::start_task(tx, request),

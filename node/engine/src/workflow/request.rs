@@ -220,6 +220,10 @@ pub enum Request {
         run_id: String,
         datasets: everlog_state::cluster::namespace::Datasets,
     },
+    /// The archive no longer has this run, which was deleted on request.
+    EndArchivedDeletion {
+        run_id: String,
+    },
     /// A deadline of this workflow is due: a timer, timeout, retry or retention.
     Wake,
 
@@ -452,6 +456,7 @@ impl Request {
                 | Request::Delivered { .. }
                 | Request::Expire { .. }
                 | Request::EndArchival { .. }
+                | Request::EndArchivedDeletion { .. }
                 | Request::Wake
         )
     }
@@ -502,6 +507,7 @@ impl Request {
             Request::Delivered { .. } => "delivered",
             Request::Expire { .. } => "expire",
             Request::EndArchival { .. } => "end_archival",
+            Request::EndArchivedDeletion { .. } => "end_archived_deletion",
             Request::Wake => "wake",
             Request::Once { .. } | Request::Prefetched { .. } | Request::Batched { .. } => {
                 self.inner().kind()

@@ -159,6 +159,13 @@ impl Messenger {
             .is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }))
     }
 
+    fn leaves_the_cluster(&self, body: &Body) -> bool {
+        match body {
+            Body::NexusCall(call) => self.is_external(call),
+            body => matches!(body, Body::Post(_)),
+        }
+    }
+
     async fn relay(&self, mut message: Message, is_admitted: bool) -> Option<Message> {
         // Delivered even in a deleted namespace, so that its semaphores drain.
         if let Body::Ticket(kind, _) = message.body {
@@ -174,6 +181,10 @@ impl Messenger {
 
         let known = self.context.cluster.borrow().clone();
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
+        if known.ownership.is_copy() && self.leaves_the_cluster(&message.body) {
+            // It stays pending, and its sender repeats it.
+            return None;
+        }
         message.from_namespace = from.name.clone();
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
 

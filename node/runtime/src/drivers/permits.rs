@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-pub use everlog_common::weak_map::WeakMap;
+use everlog_common::weak_map::WeakMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One in this many permits is reserved.

@@ -5,6 +5,7 @@
 //! were written since an earlier backup.
 
 mod cut;
+mod expiry;
 pub mod file;
 pub mod restore;
 pub mod schedule;
@@ -31,7 +32,10 @@ use everlog_runtime::{
     services::audit,
 };
 use everlog_state::base::{backup_mark::MARKS_MAX, reject::Reject};
-use everlog_types::id::{NodeId, ShardId};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    time::Time,
+};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, try_join_all},
@@ -67,6 +71,8 @@ pub struct Backups {
     in_progress: Arc<tokio::sync::Mutex<()>>,
     status: Mutex<BackupStatus>,
     newest: Gauge,
+    /// The reason for which this node has not found the target of the schedule.
+    missing_target: Mutex<Option<String>>,
 }
 
 /// The scheduled backups, as one node sees them.
@@ -91,6 +97,7 @@ impl Backups {
             in_progress: Arc::default(),
             status: Mutex::default(),
             newest: Gauge::default(),
+            missing_target: Mutex::default(),
         }
     }
 
@@ -121,6 +128,11 @@ impl Backups {
         let seconds = header.map(|header| header.time.proto().seconds);
         self.status().newest = seconds;
         self.newest.set(seconds.unwrap_or_default());
+    }
+
+    /// The health check of the schedule's target.
+    pub fn check_target(&self) -> Result<(), String> {
+        self.missing_target.lock().clone().map_or(Ok(()), Err)
     }
 
     pub fn status(&self) -> parking_lot::MutexGuard<'_, BackupStatus> {
@@ -235,12 +247,15 @@ impl Cut {
             full_because: None,
             id,
             stored_bytes: 0,
+            is_scheduled: false,
+            follows_deletion: Time::default(),
         };
 
         let mark = if let Some(Base::Backup(base)) = base { Some(base.mark()) } else { None };
+        let time = header.time;
         let pins = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
-            let reply =
-                context.rpc.call_within(node, PinTables { id, base: mark }, PAGE_TIMEOUT).await;
+            let request = PinTables { id, base: mark, time };
+            let reply = context.rpc.call_within(node, request, PAGE_TIMEOUT).await;
             reply.map(|reply| (node, reply))
         });
         let replies = BTreeMap::from_iter(try_join_all(pins).await?);
@@ -253,6 +268,7 @@ impl Cut {
             header.ends.push(found.end);
             header.stored_bytes += found.stored_bytes;
             header.feature_level = header.feature_level.max(replies[node].feature_level);
+            header.follows_deletion = header.follows_deletion.max(replies[node].follows_deletion);
             if !found.continues_base {
                 unmarked.get_or_insert(shard);
             }
@@ -262,6 +278,7 @@ impl Cut {
         match base.map(|base| check_base(base, &header, unmarked)) {
             Some(Ok(base)) => {
                 header.base = Some(base.name());
+                header.follows_deletion = header.follows_deletion.max(base.follows_deletion);
                 base_ends = base.ends.iter().copied().map(Some).collect();
             }
             Some(Err(why)) => header.full_because = Some(why.to_string()),

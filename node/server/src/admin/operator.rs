@@ -4,14 +4,17 @@
 //! Callers are authenticated by the peer port's mutual TLS. Every change is recorded in the audit
 //! log under the name in the caller's certificate.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use everlog_api::status::{low_disk_space, of_reject};
+use everlog_api::{
+    backend::Archive as _,
+    status::{low_disk_space, of_reject},
+};
 use everlog_common::{audit::on_behalf, remote::Remote};
 use everlog_engine::{
     cluster::{
-        ApiKey, Member, MemberState, NodeInfo, ObjectName, Request as Change, archival_warning,
-        standby_warning,
+        ApiKey, COPY_WARNING, Dataset, Member, MemberState, NodeInfo, ObjectName,
+        Request as Change, archival_warning, standby_warning,
     },
     typed,
 };
@@ -43,12 +46,14 @@ use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status};
 
 use super::{backup::Backups, import, quarantine, settings};
+use crate::archive::Archives;
 
 type Replied<T> = Result<Response<T>, Status>;
 
 pub struct Operator {
     pub context: NodeContext,
     pub backups: Arc<Backups>,
+    pub(crate) archives: Arc<Archives>,
     pub eraser: Eraser,
     pub disk_space: DiskSpace,
 }
@@ -88,6 +93,7 @@ impl operator_server::Operator for Operator {
                 .namespaces
                 .values()
                 .flat_map(|it| [archival_warning(it), standby_warning(it)])
+                .chain([cluster.ownership.is_copy().then(|| COPY_WARNING.to_owned())])
                 .flatten()
                 .collect(),
         }))
@@ -158,6 +164,10 @@ impl operator_server::Operator for Operator {
     async fn erase(&self, request: Request<proto::EraseRequest>) -> Replied<proto::Done> {
         let erase = async {
             audit::record(&self.context, "Erase", format!("node {}", self.context.me())).await;
+            let cluster = self.context.cluster.borrow().clone();
+            for namespace in cluster.namespaces.values().filter(|it| it.has_archive()) {
+                self.archives.hurry(namespace);
+            }
             self.eraser.erase_now().await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
         };
         done(audited(&request, erase).await)
@@ -262,13 +272,8 @@ impl operator_server::Operator for Operator {
         _: Request<proto::ListApiKeysRequest>,
     ) -> Replied<proto::ListApiKeysReply> {
         cluster::refresh(&self.context).await.map_err(of_reject)?;
-        let key = |key: &Arc<ApiKey>| proto::ApiKey {
-            name: key.name.clone(),
-            roles: key.permissions.clone(),
-            expires_unix_nanos: key.expires.0,
-        };
         Ok(Response::new(proto::ListApiKeysReply {
-            keys: self.context.cluster.borrow().api_keys.values().map(key).collect(),
+            keys: self.context.cluster.borrow().api_keys.values().map(api_key).collect(),
         }))
     }
 
@@ -369,6 +374,43 @@ impl operator_server::Operator for Operator {
             newest_unix_seconds: status.newest,
             error: status.error,
         }))
+    }
+
+    async fn promote(
+        &self,
+        request: Request<proto::PromoteRequest>,
+    ) -> Replied<proto::PromoteReply> {
+        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        let cluster = self.context.cluster.borrow().clone();
+        if !cluster.ownership.is_copy() {
+            return Ok(Response::new(proto::PromoteReply::default()));
+        }
+
+        let now = self.context.clock.time();
+        let keys = cluster.api_keys.values();
+        let keys = keys.filter(|key| cluster.ownership.suspends(key) && now < key.expires);
+        let archived = cluster.namespaces.values().filter(|it| it.has_archive());
+        let uris = archived.flat_map(|it| Dataset::ALL.map(|dataset| it.archival_uri(dataset)));
+        let mut stores = BTreeSet::from_iter(uris.flatten().map(str::to_owned));
+        stores.extend(Some(self.backups.status().target.clone()).filter(|it| !it.is_empty()));
+        let reply = proto::PromoteReply {
+            was_copy: true,
+            keys: keys.map(api_key).collect(),
+            stores: stores.into_iter().collect(),
+        };
+
+        if !request.get_ref().dry_run {
+            audited(&request, cluster::decide(&self.context, Change::PromoteCopy)).await?;
+        }
+        Ok(Response::new(reply))
+    }
+}
+
+fn api_key(key: &Arc<ApiKey>) -> proto::ApiKey {
+    proto::ApiKey {
+        name: key.name.clone(),
+        roles: key.permissions.clone(),
+        expires_unix_nanos: key.expires.0,
     }
 }
 

@@ -1,7 +1,8 @@
 //! The index of a dataset: a log-structured merge tree of three levels, in the store itself.
 //!
 //! A level is one immutable file of sorted entries. After them it repeats the first entry of each
-//! page, so a lookup reads those and then one page.
+//! page, so a lookup reads those and then one page. The first of them also shows that the file is
+//! whole: the file's size gives its place, where a truncated file has another entry.
 //!
 //! There is no manifest: the index is the union of the files in its directory. A writer creates a
 //! merged file before it deletes its inputs, so neither a crash nor a second writer loses an entry.
@@ -16,15 +17,14 @@ use everlog_common::random;
 use everlog_types::time::Time;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{
-    object::{Frames, ObjectId},
-    store::Files,
-};
+use super::object::{Files, Frames, ObjectId, damaged};
 
 const SUFFIX: &str = ".index";
+/// The end of the names that are written into a store with a marker, since format 23.
+const MARKED_SUFFIX: &str = "_v2.index";
 const ENTRY_BYTES: u64 = 64;
 const LEVELS: i32 = 3;
-/// An index of up to this many entries is one file, which one request reads.
+/// An index of up to this many entries is one file with one page.
 const SMALL_ENTRIES: u64 = 4_096;
 /// The entries of a file that a merge reads at once.
 const MERGE_ENTRIES: u64 = 32_768;
@@ -106,9 +106,27 @@ impl IndexFile {
         let bytes =
             files.store.read(&self.path, slots.start * ENTRY_BYTES..slots.end * ENTRY_BYTES)?;
         let entries: Option<Vec<_>> = bytes.as_chunks().0.iter().map(Entry::decode).collect();
-        entries.filter(|entries| entries.len() as u64 == slots.end - slots.start).ok_or_else(|| {
-            io::Error::new(ErrorKind::InvalidData, format!("{} is damaged", self.path))
-        })
+        entries
+            .filter(|entries| entries.len() as u64 == slots.end - slots.start)
+            .ok_or_else(|| damaged(&self.path, "a checksum is wrong"))
+    }
+
+    /// Reads the first entry of each page.
+    fn firsts(&self, files: &Files) -> io::Result<Vec<Entry>> {
+        if self.entries == 0 {
+            return Err(self.truncated());
+        }
+        self.read(files, self.entries..self.entries + self.pages())
+    }
+
+    /// Reads entries, of which the first must be `first`.
+    fn read_from(&self, files: &Files, first: Entry, slots: Range<u64>) -> io::Result<Vec<Entry>> {
+        let entries = self.read(files, slots)?;
+        if entries[0] == first { Ok(entries) } else { Err(self.truncated()) }
+    }
+
+    fn truncated(&self) -> io::Error {
+        damaged(&self.path, "it is truncated")
     }
 
     /// See [`Index::find`].
@@ -118,18 +136,16 @@ impl IndexFile {
         keys: &RangeInclusive<Key>,
         limit: usize,
     ) -> io::Result<Vec<Entry>> {
-        let mut pages = 0..self.pages();
-        if pages.end > 1 {
-            let firsts = self.read(files, self.entries..self.entries + self.pages())?;
-            let begin_before = firsts.partition_point(|first| first.key < *keys.start());
-            let begin_within = firsts.partition_point(|first| first.key <= *keys.end());
-            pages = begin_before.saturating_sub(1) as u64..begin_within as u64;
-        }
+        let firsts = self.firsts(files)?;
+        let begin_before = firsts.partition_point(|first| first.key < *keys.start());
+        let begin_within = firsts.partition_point(|first| first.key <= *keys.end());
 
+        // One page is read in any case, since only that shows that `firsts` is right.
         let mut found = Vec::new();
-        for page in pages {
-            let first = page * self.page_entries;
-            let entries = self.read(files, first..self.entries.min(first + self.page_entries))?;
+        for page in begin_before.saturating_sub(1)..begin_within.max(1) {
+            let first = page as u64 * self.page_entries;
+            let slots = first..self.entries.min(first + self.page_entries);
+            let entries = self.read_from(files, firsts[page], slots)?;
             found.extend(entries.into_iter().filter(|entry| keys.contains(&entry.key)));
             if cut(&mut found, limit) {
                 break;
@@ -145,6 +161,20 @@ fn cut(entries: &mut Vec<Entry>, limit: usize) -> bool {
     let Some(last) = entries.get(limit - 1) else { return false };
     let kept = entries.partition_point(|entry| entry.key <= last.key);
     entries.drain(kept..).len() > 0
+}
+
+/// The result of a lookup.
+#[derive(Default)]
+pub(super) struct Found {
+    pub entries: Vec<Entry>,
+    /// The error of a damaged file, which may have further entries.
+    pub damage: Option<io::Error>,
+}
+
+impl Found {
+    pub(super) fn complete(self) -> io::Result<Vec<Entry>> {
+        self.damage.map_or(Ok(self.entries), Err)
+    }
 }
 
 /// The files of an index at one time, the smallest first.
@@ -163,6 +193,12 @@ impl<'a> Index<'a> {
         Ok(Index { files, levels })
     }
 
+    /// Whether a build that wrote no marker has archived here. Nothing else lets a store be adopted:
+    /// any other file may have been written below a mount point just as its volume went away.
+    pub(super) fn predates_markers(&self) -> bool {
+        self.levels.iter().any(|file| !file.path.ends_with(MARKED_SUFFIX))
+    }
+
     fn dir(files: &Files) -> String {
         format!("{}-index", files.dir)
     }
@@ -173,20 +209,26 @@ impl<'a> Index<'a> {
         files: &Files,
         keys: RangeInclusive<Key>,
         limit: usize,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Found> {
         let mut index = Index::open(files)?;
         for _ in 0..ATTEMPTS_MAX {
-            let found: io::Result<Vec<_>> =
-                index.levels.iter().map(|level| level.find(files, &keys, limit)).collect();
+            let found = index.levels.iter().try_fold(Found::default(), |mut found, level| {
+                match level.find(files, &keys, limit) {
+                    Err(error) if error.kind() == ErrorKind::InvalidData => {
+                        found.damage = Some(error);
+                    }
+                    entries => found.entries.extend(entries?),
+                }
+                io::Result::Ok(found)
+            });
 
             // A listing is no snapshot: during a merge, it can miss both the old and the new file.
             let again = Index::open(files)?;
             match found {
-                Ok(found) if again.levels == index.levels => {
-                    let mut found = found.concat();
-                    found.sort();
-                    found.dedup();
-                    cut(&mut found, limit);
+                Ok(mut found) if again.levels == index.levels => {
+                    found.entries.sort();
+                    found.entries.dedup();
+                    cut(&mut found.entries, limit);
                     return Ok(found);
                 }
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -205,11 +247,9 @@ impl<'a> Index<'a> {
         new.sort();
         new.dedup();
 
-        // A damaged file stays, so that its lookups keep failing. It must not stop the archival.
+        // A damaged file stays, so that no lookup takes its runs for missing. It must not stop the
+        // archival.
         while let Some(damaged) = self.merge_with(&new)? {
-            tracing::error!(
-                "the index {damaged} of the archive is damaged; restore it from a copy"
-            );
             self.levels.retain(|file| file.path != damaged);
         }
         Ok(())
@@ -220,18 +260,26 @@ impl<'a> Index<'a> {
     fn merge_with(&self, new: &[Entry]) -> io::Result<Option<String>> {
         let (merged, entries) = self.choose_merged(new.len() as u64);
         let page_entries = entries.isqrt().max(SMALL_ENTRIES);
-        let path =
-            format!("{}/{page_entries}_{:016x}{SUFFIX}", Index::dir(self.files), random::seed());
+        let dir = Index::dir(self.files);
+        let path = format!("{dir}/{page_entries}_{:016x}{MARKED_SUFFIX}", random::seed());
         let mut inputs = vec![Input { buffer: new.to_vec().into(), ..Input::default() }];
-        inputs
-            .extend(merged.iter().map(|file| Input { rest: Some((file, 0)), ..Input::default() }));
+        inputs.extend(merged.iter().map(Input::of));
 
-        let write = &mut |file: &mut dyn Write| merge(self.files, &mut inputs, page_entries, file);
-        if let Err(error) = self.files.store.create(&path, entries * ENTRY_BYTES, write) {
+        let mut output = IndexFile { entries: 0, page_entries, path };
+        let write = &mut |file: &mut dyn Write| {
+            output.entries = merge(self.files, &mut inputs, page_entries, file)?;
+            Ok(())
+        };
+        if let Err(error) = self.files.store.create(&output.path, entries * ENTRY_BYTES, write) {
             let damaged = inputs.iter().find(|input| input.is_damaged).and_then(|input| input.rest);
             return damaged.map(|(file, _)| Some(file.path.clone())).ok_or(error);
         }
 
+        // Its inputs are the only other copy of the entries.
+        if let Err(error) = Input::of(&output).read_to_end(self.files) {
+            self.files.store.delete(&output.path)?;
+            return Err(error);
+        }
         for file in merged {
             match self.files.store.delete(&file.path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -276,31 +324,50 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
+    fn of(file: &IndexFile) -> Input<'_> {
+        Input { rest: Some((file, 0)), ..Input::default() }
+    }
+
     fn refill(&mut self, files: &Files) -> io::Result<()> {
         if self.buffer.is_empty()
             && let Some((file, read)) = &mut self.rest
-            && *read < file.entries
+            && *read < file.entries.max(1)
         {
-            let end = file.entries.min(*read + MERGE_ENTRIES);
-            let entries = file.read(files, *read..end);
+            let slots = *read..file.entries.min(*read + MERGE_ENTRIES);
+            let entries = if *read == 0 {
+                file.firsts(files)
+                    .and_then(|firsts| file.read_from(files, firsts[0], slots.clone()))
+            } else {
+                file.read(files, slots.clone())
+            };
             self.is_damaged = entries.as_ref().is_err_and(|it| it.kind() == ErrorKind::InvalidData);
             self.buffer = entries?.into();
-            *read = end;
+            *read = slots.end;
         }
         Ok(())
     }
+
+    fn read_to_end(mut self, files: &Files) -> io::Result<()> {
+        loop {
+            self.refill(files)?;
+            if std::mem::take(&mut self.buffer).is_empty() {
+                return Ok(());
+            }
+        }
+    }
 }
 
-/// Writes an index file with the distinct entries of all inputs.
+/// Writes an index file with the distinct entries of all inputs, and returns their number.
 fn merge(
     files: &Files,
     inputs: &mut [Input<'_>],
     page_entries: u64,
     file: &mut dyn Write,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     let mut file = io::BufWriter::with_capacity((SMALL_ENTRIES * ENTRY_BYTES) as usize, file);
     let mut firsts = Vec::new();
-    for written in 0.. {
+    let mut written = 0;
+    loop {
         for input in inputs.iter_mut() {
             input.refill(files)?;
         }
@@ -314,10 +381,12 @@ fn merge(
             firsts.push(least);
         }
         file.write_all(&least.encode())?;
+        written += 1;
     }
 
     for first in firsts {
         file.write_all(&first.encode())?;
     }
-    file.flush()
+    file.flush()?;
+    Ok(written)
 }

@@ -13,7 +13,7 @@ use everlog_state::base::payload;
 use everlog_types::time::Time;
 use prost::Message as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index::Key;
@@ -43,6 +43,24 @@ pub(super) fn close_time_of(key: Key) -> Time {
     Time(i64::MAX.wrapping_sub_unsigned(key.1))
 }
 
+/// The fields of both kinds of line that tell which run it is about.
+#[derive(Deserialize)]
+pub(super) struct Subject {
+    pub workflow_id: String,
+    pub run_id: String,
+    history_length: i64,
+    /// Missing in the histories that format 22 and earlier have written.
+    close_time: Option<Rfc3339>,
+}
+
+impl Subject {
+    /// Whether the line is about this close of its run. After a restore, a run can close again.
+    pub(super) fn has_close_of(&self, row: &Row) -> bool {
+        self.history_length == row.closed.unwrap_or_default().history_length
+            && self.close_time.is_none_or(|time| time.0 == close_time(row))
+    }
+}
+
 /// Consecutive events of a run.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HistoryLine<'a> {
@@ -51,8 +69,36 @@ pub(super) struct HistoryLine<'a> {
     pub archive_time: Rfc3339,
     pub history_length: i64,
     pub first_event_id: i64,
+    pub close_time: Option<Rfc3339>,
+    /// If the message is cut into several lines, the position of this one among them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<usize>,
     /// An encoded `History` message.
     pub events: Base64,
+}
+
+impl HistoryLine<'_> {
+    /// The lines of a page of events. There are several only for a very large event.
+    pub(super) fn of_page<'a>(
+        row: &'a Row,
+        batch: Time,
+        first_event_id: i64,
+        events: &'a [u8],
+    ) -> impl Iterator<Item = HistoryLine<'a>> {
+        /// DuckDB rejects a line of more than 16 MiB.
+        const PART_BYTES: usize = 8 << 20;
+
+        events.chunks(PART_BYTES).enumerate().map(move |(part, bytes)| HistoryLine {
+            workflow_id: row.workflow_id.as_str().into(),
+            run_id: row.run_id.as_str().into(),
+            archive_time: Rfc3339(batch),
+            history_length: row.closed.unwrap_or_default().history_length,
+            first_event_id,
+            close_time: Some(Rfc3339(close_time(row))),
+            part: (events.len() > PART_BYTES).then_some(part),
+            events: Base64(bytes.to_vec()),
+        })
+    }
 }
 
 /// The summary of a run.
@@ -76,7 +122,8 @@ pub(super) struct VisibilityLine {
     parent_namespace_id: Option<String>,
     parent_workflow_id: Option<String>,
     parent_run_id: Option<String>,
-    search_attributes: BTreeMap<String, Value>,
+    /// Raw, so that no depth of a value makes the line unreadable.
+    search_attributes: BTreeMap<String, Box<RawValue>>,
     /// Encoded `Payload` messages.
     memo: BTreeMap<String, Base64>,
 }
@@ -88,7 +135,9 @@ impl VisibilityLine {
         let parent = row.parent.as_ref();
         let attribute = |encoded: &[u8]| {
             let payload = Payload::decode(encoded).ok();
-            payload.and_then(|it| serde_json::from_slice(&it.data).ok()).unwrap_or_default()
+            let value = payload.and_then(|it| serde_json::from_slice::<Value>(&it.data).ok());
+            // Written again, since the original may have line breaks.
+            serde_json::value::to_raw_value(&value).expect("a value is JSON")
         };
 
         VisibilityLine {
@@ -120,7 +169,8 @@ impl VisibilityLine {
     /// The row lacks its namespace, and the types of its search attributes.
     pub(super) fn into_row(self) -> Row {
         let status = STATUSES.iter().find(|(_, name)| *name == self.status);
-        let attribute = |value: Value| encode_ordered(&payload::json(value.to_string())).into();
+        let attribute =
+            |value: Box<RawValue>| encode_ordered(&payload::json(value.get().to_owned())).into();
 
         Row {
             workflow_id: self.workflow_id,
@@ -157,6 +207,7 @@ pub(super) fn close_time(row: &Row) -> Time {
     Time(row.close_time.expect("only closed runs are archived"))
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Rfc3339(pub Time);
 
 impl Serialize for Rfc3339 {

@@ -4,6 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     io,
+    time::{Duration, Instant},
 };
 
 use everlog_api::backend::ArchivedPage;
@@ -13,15 +14,15 @@ use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    index::Index,
+    index::{Found as Indexed, Index},
     line::{self, HistoryLine, VisibilityLine},
-    object::{Frames, ObjectId, day_dir},
-    store::Files,
+    object::{Files, Frames, damaged, day_dir},
 };
 
-/// A page of a list ends once it has read this many objects, frames or lines.
+/// A page of a list ends once it has read this many objects, frames or lines, or for this long.
 const READS_MAX: usize = 64;
 const LINES_MAX: usize = 50_000;
+const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// The events of a run from the line that has `event_id`, or else from its last line.
@@ -32,21 +33,36 @@ pub(super) fn history(
     event_id: i64,
 ) -> io::Result<Option<ArchivedPage>> {
     let key = line::history_key(workflow_id, run_id);
-    let entries = Index::find(files, key..=key, usize::MAX)?;
+    let Indexed { entries, mut damage } = Index::find(files, key..=key, usize::MAX)?;
 
     // The latest batch wins, because a run that was restored from a backup may have closed again.
     let begun = entries.iter().filter(|entry| i64::from(entry.first_event_id) <= event_id);
-    let Some(entry) = begun.max_by_key(|entry| (entry.frame.object.batch, entry.first_event_id))
-    else {
-        return Ok(None);
-    };
+    let mut page: Option<ArchivedPage> = None;
+    if let Some(entry) = begun.max_by_key(|it| (it.frame.object.batch, it.first_event_id)) {
+        let wanted = (workflow_id, run_id, i64::from(entry.first_event_id));
+        entry.frame.read(files, |frame| {
+            for line in frame.lines::<HistoryLine<'_>>() {
+                match line {
+                    Ok(line)
+                        if (&*line.workflow_id, &*line.run_id, line.first_event_id) == wanted =>
+                    {
+                        let history_length = line.history_length;
+                        let page =
+                            page.get_or_insert(ArchivedPage { events: vec![], history_length });
+                        page.events.extend(line.events.0);
+                    }
+                    Ok(_) => {}
+                    Err(error) => damage = Some(damaged(&entry.frame.object.path(files), error)),
+                }
+            }
+        })?;
+    }
 
-    let is_wanted = |line: &HistoryLine<'_>| {
-        (&*line.workflow_id, &*line.run_id) == (workflow_id, run_id)
-            && line.first_event_id == i64::from(entry.first_event_id)
-    };
-    let line = entry.frame.read(files)?.into_iter().find(is_wanted);
-    Ok(line.map(|line| ArchivedPage { events: line.events.0, history_length: line.history_length }))
+    // Damage may hide the run, but no other.
+    match damage {
+        Some(damage) if page.is_none() => Err(damage),
+        _ => Ok(page),
+    }
 }
 
 /// A place in the list, in which the latest close comes first.
@@ -82,7 +98,8 @@ pub(super) fn list(
 ) -> io::Result<(Vec<Row>, Option<Position>)> {
     let earliest = *query.close_times().start();
     let latest = after.closed.0.min(*query.close_times().end());
-    let mut page = Page { files, query, after, size, earliest, latest, found: Found::default() };
+    let (began, found) = (Instant::now(), Found::default());
+    let mut page = Page { files, query, after, size, earliest, latest, began, found };
 
     let unread = match query.workflow_id() {
         _ if earliest > latest => None,
@@ -100,6 +117,7 @@ struct Page<'a> {
     /// The close times that its runs can have.
     earliest: Time,
     latest: Time,
+    began: Instant,
     found: Found,
 }
 
@@ -122,12 +140,7 @@ impl Page<'_> {
         let days: BTreeSet<String> = store.list(dir)?.into_iter().map(|(name, _)| name).collect();
 
         for day in days.range(wanted_days).rev() {
-            let whole = |(name, bytes): (String, Option<u64>)| {
-                let object = ObjectId::parse(&name)?;
-                Some(Frames { object, offset: 0, bytes: u32::try_from(bytes?).ok()? })
-            };
-            let mut objects: Vec<_> =
-                store.list(&format!("{dir}/{day}"))?.into_iter().filter_map(whole).collect();
+            let mut objects = self.files.objects_of(day)?;
             objects.retain(|it| {
                 it.object.first_close() <= self.latest && it.object.last_close() >= self.earliest
             });
@@ -148,7 +161,9 @@ impl Page<'_> {
         let key = |closed| line::visibility_key(workflow_id, closed);
         // The page may have ended among the runs with the first close time.
         let limit = self.size + 1;
-        let entries = Index::find(self.files, key(self.latest)..=key(self.earliest), limit)?;
+        let indexed = Index::find(self.files, key(self.latest)..=key(self.earliest), limit)?;
+        // The objects have all that a damaged index lacks.
+        let Ok(entries) = indexed.complete() else { return self.scan() };
 
         let mut read = BTreeSet::new();
         for entry in &entries {
@@ -169,36 +184,46 @@ impl Page<'_> {
     fn may_end_before(&self, unread: Time) -> bool {
         let Found { overflow, reads, lines, .. } = &self.found;
         let is_full = overflow.as_ref().is_some_and(|first| first.closed.0 > unread);
-        unread < self.latest && (is_full || *reads >= READS_MAX || *lines >= LINES_MAX)
+        let is_spent =
+            *reads >= READS_MAX || *lines >= LINES_MAX || self.began.elapsed() >= PAGE_TIME_MAX;
+        unread < self.latest && (is_full || is_spent)
     }
 
     fn read(&mut self, frames: &Frames) -> io::Result<()> {
+        let files = self.files;
+        self.found.reads += 1;
+        frames.read(files, |frame| {
+            for line in frame.lines::<VisibilityLine>() {
+                match line {
+                    Ok(line) => self.consider(line.into_row()),
+                    // Only logged, so that it hides no other line.
+                    Err(error) => drop(damaged(&frames.object.path(files), error)),
+                }
+            }
+        })
+    }
+
+    fn consider(&mut self, row: Row) {
         let found = &mut self.found;
-        let lines: Vec<VisibilityLine> = frames.read(self.files)?;
-        found.reads += 1;
-        found.lines += lines.len();
+        found.lines += 1;
 
-        for row in lines.into_iter().rev().map(VisibilityLine::into_row) {
-            let position = Position::of(&row);
-            let is_wanted = position > self.after
-                && found.overflow.as_ref().is_none_or(|first| position < *first)
-                && !found.rows.contains_key(&position)
-                && self.query.matches(&row);
-            if !is_wanted {
-                continue;
-            }
-
-            found.bytes += codec::size(&row);
-            found.rows.insert(position, row);
-            while found.rows.len() > self.size
-                || (found.rows.len() > 1 && found.bytes > PAGE_BYTES_MAX)
-            {
-                let (position, row) = found.rows.pop_last().expect("there are several rows");
-                found.bytes -= codec::size(&row);
-                found.overflow = Some(position);
-            }
+        let position = Position::of(&row);
+        let is_wanted = position > self.after
+            && found.overflow.as_ref().is_none_or(|first| position < *first)
+            && !found.rows.contains_key(&position)
+            && self.query.matches(&row);
+        if !is_wanted {
+            return;
         }
-        Ok(())
+
+        found.bytes += codec::size(&row);
+        found.rows.insert(position, row);
+        while found.rows.len() > self.size || (found.rows.len() > 1 && found.bytes > PAGE_BYTES_MAX)
+        {
+            let (position, row) = found.rows.pop_last().expect("there are several rows");
+            found.bytes -= codec::size(&row);
+            found.overflow = Some(position);
+        }
     }
 
     fn finish(self, unread: Option<Time>) -> (Vec<Row>, Option<Position>) {

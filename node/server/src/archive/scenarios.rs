@@ -9,23 +9,31 @@ use std::{
 };
 
 use bytes::Bytes;
-use everlog_engine::visibility::{ArchiveQuery, Closed, Parent, Row};
+use everlog_engine::{
+    cluster::Dataset,
+    visibility::{ArchiveQuery, Closed, Parent, Row},
+};
 use everlog_proto::{
-    api::history::v1::{History, HistoryEvent},
+    api::history::v1::{
+        History, HistoryEvent, WorkflowExecutionTerminatedEventAttributes,
+        history_event::Attributes,
+    },
     encode_ordered,
 };
 use everlog_state::base::payload;
 use everlog_types::time::Time;
+use flate2::read::MultiGzDecoder;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
 use super::{
     batch::{self, Histories},
     index::{Entry, Index},
-    object::Frames,
+    object::{Files, Frames},
     read::{self, Position},
-    store::{self, Contents, Files, Store},
+    removal::Removal,
 };
+use crate::store::{self, Contents, Stoppable, Store};
 
 const EPOCH: Time = Time(1_800_000_000_000_000_000);
 const PAGE_EVENTS: i64 = 4;
@@ -43,6 +51,14 @@ struct State {
 }
 
 impl Memory {
+    /// The number of lines in all objects, as any other tool reads them.
+    fn lines(&self) -> usize {
+        let state = self.0.lock();
+        let objects = state.files.iter().filter(|(path, _)| path.ends_with(".gz"));
+        let text = |bytes: &[u8]| io::read_to_string(MultiGzDecoder::new(bytes)).unwrap();
+        objects.map(|(_, bytes)| text(bytes).lines().count()).sum()
+    }
+
     fn request(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.0.lock();
         state.requests += 1;
@@ -77,7 +93,9 @@ impl Store for Memory {
 
         let mut state = self.request()?;
         state.written_bytes += bytes.len();
-        assert!(state.files.insert(path.to_owned(), bytes.into()).is_none(), "no file changes");
+        let size = bytes.len();
+        let replaced = state.files.insert(path.to_owned(), bytes.into());
+        assert!(replaced.is_none_or(|it| it.len() == size), "no file changes its size");
         Ok(())
     }
 
@@ -90,7 +108,7 @@ impl Store for Memory {
 struct Numbered;
 
 impl Histories for Numbered {
-    fn page(&mut self, row: &Row, from: i64) -> Option<Vec<u8>> {
+    fn page(&mut self, _: usize, row: &Row, from: i64) -> Option<Vec<u8>> {
         let last = row.closed?.history_length.min(from + PAGE_EVENTS - 1);
         let events = (from..=last).map(|event_id| HistoryEvent { event_id, ..Default::default() });
         (row.workflow_id != "lost" || from == 1)
@@ -112,8 +130,17 @@ impl Datasets {
 
     fn write(&mut self, rows: &[Row]) -> io::Result<Vec<bool>> {
         self.batches += 1;
-        let batch = EPOCH + Duration::from_secs(self.batches.into());
+        let batch = EPOCH + Duration::from_hours(1_000) + Duration::from_secs(self.batches.into());
         batch::write(rows, &mut Numbered, [Some(&self.history), Some(&self.visibility)], batch)
+    }
+
+    fn remove(&self, rows: &[Row]) -> io::Result<()> {
+        for (files, dataset) in [&self.history, &self.visibility].into_iter().zip(Dataset::ALL) {
+            let mut removal = Removal::new(files, dataset);
+            rows.iter().for_each(|row| removal.add(row));
+            removal.finish()?;
+        }
+        Ok(())
     }
 
     /// The ids of a run's events, read page by page.
@@ -163,11 +190,18 @@ fn all_events(row: &Row) -> Vec<i64> {
     (1..=row.closed.unwrap().history_length).collect()
 }
 
+/// The number of lines that the runs have in both datasets.
+fn lines_of(rows: &[Row]) -> usize {
+    rows.iter().map(|row| 1 + all_events(row).len().div_ceil(PAGE_EVENTS as usize)).sum()
+}
+
 #[test]
 fn a_run_reads_back_from_a_directory() {
     let root = tempfile::tempdir().unwrap();
     let mut datasets =
         Datasets::new(store::open(&format!("file://{}", root.path().display())).unwrap());
+    assert!(datasets.write(&[run(8)]).is_err(), "it may be an empty mount point");
+    datasets.history.store.allow_writes().unwrap();
     let json = |text: &str| encode_ordered(&payload::json(text)).into();
     let row = Row {
         memo: [("note".to_owned(), json(r#""ü""#))].into(),
@@ -230,7 +264,7 @@ fn every_list_has_each_match_once_and_in_order() {
 }
 
 #[test]
-fn a_batch_that_fails_at_any_request_loses_nothing() {
+fn a_batch_that_fails_at_any_request_loses_and_doubles_nothing() {
     let runs: Vec<_> = (0..120).map(run).collect();
     for failing in 1.. {
         let store = Arc::new(Memory::default());
@@ -248,6 +282,7 @@ fn a_batch_that_fails_at_any_request_loses_nothing() {
         }
         assert_eq!(datasets.events(&runs[119]), all_events(&runs[119]), "request {failing}");
         assert_eq!(datasets.list("", 50).len(), runs.len(), "request {failing}");
+        assert_eq!(store.lines(), lines_of(&runs), "request {failing}");
         if !has_failed {
             return assert!(failing > 10);
         }
@@ -256,10 +291,13 @@ fn a_batch_that_fails_at_any_request_loses_nothing() {
 
 #[test]
 fn a_history_that_is_partly_lost_is_not_archived() {
-    let mut datasets = Datasets::new(Arc::new(Memory::default()));
+    let store = Arc::new(Memory::default());
+    let mut datasets = Datasets::new(store.clone());
     let rows = [Row { workflow_id: "lost".into(), ..run(6) }, run(7)];
 
     assert_eq!(datasets.write(&rows).unwrap(), [false, true]);
+    assert_eq!(datasets.write(&rows[..1]).unwrap(), [false]);
+    assert_eq!(store.lines(), lines_of(&rows[1..]) + 1, "its first page is written once");
     assert_eq!(datasets.events(&rows[0]), [0; 0]);
     assert_eq!(datasets.list("", 10), rows[1..]);
 }
@@ -295,7 +333,7 @@ fn a_lookup_takes_a_few_requests_at_any_size() {
 
         for wanted in [0, numbers.end / 2, numbers.end - 1].map(entry) {
             store.0.lock().requests = 0;
-            assert_eq!(Index::find(&files, wanted.key..=wanted.key, 1).unwrap(), [wanted]);
+            assert_eq!(Index::find(&files, wanted.key..=wanted.key, 1).unwrap().entries, [wanted]);
             // Two listings, and two reads of each level; three for the first key of a page.
             assert!(store.0.lock().requests <= 9);
         }
@@ -319,7 +357,7 @@ fn two_writers_lose_no_entry() {
     assert!(other.add(vec![entry(4)]).is_err());
 
     let all = Index::find(&files, (0, 0)..=(u64::MAX, u64::MAX), usize::MAX).unwrap();
-    assert_eq!(BTreeSet::from_iter(all), [1, 2, 3].map(entry).into());
+    assert_eq!(BTreeSet::from_iter(all.entries), [1, 2, 3].map(entry).into());
 }
 
 #[test]
@@ -339,5 +377,122 @@ fn damage_is_an_error_and_not_a_missing_run() {
         assert_eq!(datasets.write(&[run(2)]).unwrap(), [true], "archival goes on");
         let error = read::history(&datasets.history, "order-1", "000001", 1).unwrap_err();
         assert!(error.to_string().contains("is damaged"), "{error}");
+        assert_eq!(datasets.events(&run(2)), all_events(&run(2)), "it hides no later run");
     }
+}
+
+#[test]
+fn an_index_that_is_cut_anywhere_is_damaged() {
+    for entries in [1, 3, 4_097] {
+        let store = Arc::new(Memory::default());
+        let files = Datasets::new(store.clone()).history;
+        Index::open(&files).unwrap().add((0..entries).map(entry).collect()).unwrap();
+        let (path, whole) = store.0.lock().files.pop_first().unwrap();
+
+        let ends = (0..whole.len()).step_by(32);
+        for end in ends.filter(|end| *end < 300 || *end > whole.len().saturating_sub(300)) {
+            store.0.lock().files = [(path.clone(), whole.slice(..end))].into();
+            Index::open(&files).unwrap().add(vec![entry(entries)]).unwrap();
+            for key in [(0, 0), entry(entries - 1).key] {
+                let found = Index::find(&files, key..=key, 1).unwrap();
+                assert!(found.damage.is_some(), "{entries} entries, cut at {end}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_deeply_nested_attribute_is_listed() {
+    let mut datasets = Datasets::new(Arc::new(Memory::default()));
+    let nested = encode_ordered(&payload::json("[".repeat(127) + &"]".repeat(127))).into();
+    let rows = [Row { search_attributes: [("Odd".to_owned(), nested)].into(), ..run(0) }, run(1)];
+    datasets.write(&rows).unwrap();
+    assert_eq!(datasets.list("", 10), rows);
+}
+
+#[test]
+fn a_very_large_event_is_cut_into_lines() {
+    struct Large(Vec<u8>);
+    impl Histories for Large {
+        fn page(&mut self, _: usize, _: &Row, _: i64) -> Option<Vec<u8>> {
+            Some(self.0.clone())
+        }
+    }
+
+    let store = Arc::new(Memory::default());
+    let files = Datasets::new(store.clone()).history;
+    let reason = "x".repeat(9 << 20);
+    let attributes = Attributes::WorkflowExecutionTerminatedEventAttributes(
+        WorkflowExecutionTerminatedEventAttributes { reason, ..Default::default() },
+    );
+    let event = HistoryEvent { event_id: 3, attributes: Some(attributes), ..Default::default() };
+    let mut page = Large(History { events: vec![event] }.encode_to_vec());
+
+    for _attempt in 0..2 {
+        assert_eq!(
+            batch::write(&[run(0)], &mut page, [Some(&files), None], EPOCH).unwrap(),
+            [true]
+        );
+    }
+    assert_eq!(store.lines(), 2);
+    assert!(read::history(&files, "order-0", "000000", 1).unwrap().unwrap().events == page.0);
+}
+
+#[test]
+fn a_removal_that_fails_at_any_request_harms_no_other_run() {
+    let unique = |number: i64| {
+        let run_id = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&number.to_be_bytes()));
+        Row { run_id, ..run(number) }
+    };
+    // The last run is alone in its objects.
+    let runs: Vec<_> = (0..20).chain([300]).map(unique).collect();
+    let (gone, kept): (Vec<_>, Vec<_>) =
+        runs.iter().cloned().partition(|row| [&runs[7], &runs[20]].contains(&row));
+
+    for failing in 1.. {
+        let store = Arc::new(Memory::default());
+        let mut datasets = Datasets::new(store.clone());
+        datasets.write(&runs).unwrap();
+
+        store.0.lock().requests = 0;
+        store.0.lock().fails_at = Some(failing);
+        let has_failed = datasets.remove(&gone).is_err();
+        store.0.lock().fails_at = None;
+        datasets.remove(&gone).unwrap();
+
+        assert!(gone.iter().all(|row| datasets.events(row).is_empty()), "request {failing}");
+        assert_eq!(datasets.events(&runs[8]), all_events(&runs[8]), "request {failing}");
+        assert_eq!(datasets.list("", 100).len(), kept.len(), "request {failing}");
+        assert_eq!(store.lines(), lines_of(&kept), "request {failing}");
+        if !has_failed {
+            return assert!(failing > 6);
+        }
+    }
+}
+
+#[test]
+fn a_run_that_closes_again_is_listed_once() {
+    let mut datasets = Datasets::new(Arc::new(Memory::default()));
+    let again = Row { close_time: run(90).close_time, ..run(7) };
+    datasets.write(&[run(7)]).unwrap();
+    datasets.write(std::slice::from_ref(&again)).unwrap();
+
+    let mut removal = Removal::new(&datasets.visibility, Dataset::Visibility);
+    removal.look_up(("order-1", "000007"), Time(0)..=Time::NEVER, Some(&again)).unwrap();
+    removal.finish().unwrap();
+    assert_eq!(datasets.list("", 10), [again]);
+}
+
+#[test]
+fn a_list_stops_when_it_is_no_longer_wanted() {
+    let store = Arc::new(Memory::default());
+    Datasets::new(store.clone()).write(&Vec::from_iter((0..400).map(run))).unwrap();
+
+    store.0.lock().requests = 0;
+    let counted = store.clone();
+    let is_wanted = move || counted.0.lock().requests < 3;
+    let files = Datasets::new(Arc::new(Stoppable { store: store.clone(), is_wanted })).visibility;
+    let query = ArchiveQuery::parse("", &BTreeMap::new(), EPOCH).unwrap();
+    assert!(read::list(&files, &query, Position::before(Time::NEVER), 1_000).is_err());
+    assert_eq!(store.0.lock().requests, 3);
 }

@@ -38,6 +38,10 @@ pub struct Namespace {
     #[serde(rename = "+archival_uris", default)]
     #[serde(skip_serializing_if = "crate::base::codec::is_default")]
     pub archival_uris: [String; 2],
+    /// Whether archival has been disabled after it was asked for. Runs may still wait for it then.
+    #[serde(rename = "+has_wanted_archival", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub has_wanted_archival: bool,
 }
 
 /// One of the two parts of a namespace's archive. Each has its own state and URI.
@@ -122,6 +126,7 @@ impl Namespace {
             wants_archival: [false; 2],
             import: None,
             archival_uris: Default::default(),
+            has_wanted_archival: false,
         }
     }
 
@@ -135,11 +140,15 @@ impl Namespace {
         self.wants_archival[dataset as usize] && self.archival_uri(dataset).is_some()
     }
 
+    /// The datasets that must have a run before it expires, including those that lack a URI.
     pub fn archived_datasets(&self) -> Datasets {
-        Datasets {
-            history: self.archives(Dataset::History),
-            visibility: self.archives(Dataset::Visibility),
-        }
+        let [history, visibility] = self.wants_archival;
+        Datasets { history, visibility }
+    }
+
+    /// Whether an archive may have its runs, and still serves them.
+    pub fn has_archive(&self) -> bool {
+        !self.is_deleted() && self.archival_uris.iter().any(|uri| !uri.is_empty())
     }
 
     pub fn is_soft_deleted(&self) -> bool {

@@ -10,8 +10,8 @@ use everlog_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap,
-    StoredSettings, TaskQueueId, TaskQueueSettings,
+    ApiKey, Cluster, Endpoint, Member, Namespace, Ownership, Record, ShardPlacement, SigningKey,
+    SlotMap, StoredSettings, TaskQueueId, TaskQueueSettings,
     batches::{self, Batch},
     format_20,
 };
@@ -42,6 +42,7 @@ enum Name {
     ApiKey(String),
     SigningKey,
     Settings,
+    Ownership,
 }
 
 /// The value of a row. Stored: append variants, never modify them.
@@ -58,6 +59,7 @@ enum Object<'a> {
     ApiKey(Cow<'a, ApiKey>),
     SigningKey(SigningKey),
     Settings(Cow<'a, StoredSettings>),
+    Ownership(Cow<'a, Ownership>),
 }
 
 /// The key range of all cluster rows.
@@ -103,6 +105,7 @@ fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
         }
         Record::SigningKey(_) => vec![Name::SigningKey],
         Record::Settings(_) => vec![Name::Settings],
+        Record::Ownership(_) => vec![Name::Ownership],
         Record::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
     }
 }
@@ -126,6 +129,7 @@ impl Name {
             Name::ApiKey(name) => (b'k', &[name]),
             Name::SigningKey => (b't', &[]),
             Name::Settings => (b'd', &[]),
+            Name::Ownership => (b'o', &[]),
         };
 
         let mut key = [START, &[letter]].concat();
@@ -175,6 +179,8 @@ impl Cluster {
             }
             Name::Settings if *self.settings == StoredSettings::default() => return None,
             Name::Settings => Object::Settings(Cow::Borrowed(&*self.settings)),
+            Name::Ownership if *self.ownership == Ownership::default() => return None,
+            Name::Ownership => Object::Ownership(Cow::Borrowed(&*self.ownership)),
             Name::Endpoint(id) => Object::Endpoint(Cow::Borrowed(self.endpoints.get(id)?)),
         })
     }
@@ -206,6 +212,7 @@ impl Cluster {
                 Object::ApiKey(key) => cluster.put_api_key(key.into_owned()),
                 Object::SigningKey(key) => cluster.signing_key = key,
                 Object::Settings(settings) => cluster.settings = settings.into_owned().into(),
+                Object::Ownership(ownership) => cluster.ownership = ownership.into_owned().into(),
                 Object::Endpoint(endpoint) => cluster.put_endpoint(endpoint.into_owned()),
             }
         }
@@ -220,7 +227,7 @@ pub fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Vec<u8>> 
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));
     let names = names
-        .chain([Name::Placement, Name::SigningKey, Name::Settings])
+        .chain([Name::Placement, Name::SigningKey, Name::Settings, Name::Ownership])
         .chain(cluster.api_keys.keys().cloned().map(Name::ApiKey));
     let names = names.chain(cluster.task_queues.keys().cloned().map(Name::TaskQueue));
     let names = names.chain(cluster.batches.keys().cloned().map(|(of, job)| Name::Batch(of, job)));
@@ -264,6 +271,7 @@ mod tests {
             Name::ApiKey("key".into()),
             Name::SigningKey,
             Name::Settings,
+            Name::Ownership,
         ];
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-keys-1.bin");
         crate::testing::check_golden_keys(path, names.iter().map(Name::key));

@@ -73,7 +73,7 @@ fn replace_tasks(rows: &mut impl Rows, before: Option<&Execution>, after: &Execu
     });
 }
 
-/// The row by which the archiver finds a run.
+/// The row by which the archiver finds a run. Deletions come first, so that no backlog delays them.
 ///
 /// ```text
 /// a namespace, close time, workflow id, run id      empty
@@ -83,11 +83,27 @@ fn unarchived_row(execution: &Execution) -> Option<rows::Row> {
     let run = execution.key();
     let block = run.workflow.slot().block();
 
-    let mut key = rows::namespace_start(block, Kind::Unarchived, &run.workflow.namespace_id);
-    key.extend(rows::time_bytes(closed));
+    let namespace_id = &run.workflow.namespace_id;
+    let mut key = if execution.archival == super::execution::Archival::Deleting {
+        archived_deletions(block, namespace_id)
+    } else {
+        let mut key = rows::namespace_start(block, Kind::Unarchived, namespace_id);
+        key.extend(rows::time_bytes(closed));
+        key
+    };
     rows::push_text(&mut key, &run.workflow.workflow_id);
     rows::push_text(&mut key, &run.run_id);
     (!execution.deleted).then_some((key, Vec::new()))
+}
+
+/// The prefix of those rows whose runs are to be removed from the archive.
+pub fn archived_deletions(
+    block: BlockId,
+    namespace_id: &everlog_types::id::NamespaceId,
+) -> Vec<u8> {
+    let mut prefix = rows::namespace_start(block, Kind::Unarchived, namespace_id);
+    prefix.extend(rows::time_bytes(Time(i64::MIN)));
+    prefix
 }
 
 fn write(

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_proto::cluster::BackupRequest;
+use everlog_common::config;
+use everlog_proto::cluster::{BackupRequest, PromoteRequest};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{disk::sim::SimDisk, threads};
 use everlog_server::{
@@ -43,7 +44,10 @@ impl Operator {
     pub(super) async fn back_up(&self) -> Result<Result<(), Status>> {
         let (began, mut target) = (trace::now(), self.target()?);
         let base = self.last_backup().map(|it| it.header);
-        let base = serde_json::to_string(&target.base(base.as_ref(), usize::MAX))?;
+        target.create()?;
+        let endless =
+            config::Backup { increments_max: usize::MAX, keep: usize::MAX, ..Default::default() };
+        let base = serde_json::to_string(&target.base(base.as_ref(), &endless))?;
         let keys = self.world.base_config(0).encryption.keys()?.len();
         let download = async {
             self.call(self.contact().await?, async |mut it| {
@@ -69,6 +73,10 @@ impl Operator {
 
     /// Invariant: the schedule has left backups, and each has its whole chain.
     pub(crate) async fn await_scheduled_backups(&self) -> Result<()> {
+        // A restored cluster takes none before.
+        let request = PromoteRequest { dry_run: false };
+        self.call(self.contact().await?, async |mut it| it.promote(request).await).await?;
+
         let config = self.world.base_config(0);
         // A check that comes just too early waits for another interval.
         sleep(Duration::from_secs(2 * config.backup.every_seconds)).await;

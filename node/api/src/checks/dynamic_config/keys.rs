@@ -280,6 +280,7 @@ settings! {
     "retention.applyToClosedWorkflows" => api.retention_applies_to_closed: boolean,
     "retention.failedWorkflows" => limits.failed_retention: interval,
     "archival.allowedPrefixes" => api.archival_prefixes: archival_prefixes,
+    "archival.allowUnencrypted" => api.archives_unencrypted: boolean,
     "history.archivalProcessorArchiveDelay" => api.archival_delay: interval,
     "worker.protectedNamespaces" => api.protected_namespaces: names,
     "matching.maxDeployments" => limits.deployments_max: count,

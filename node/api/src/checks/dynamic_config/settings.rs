@@ -130,6 +130,8 @@ pub struct ApiLimits {
     /// `archival.allowedPrefixes`: the URIs below which a namespace may archive. The first is the
     /// default.
     pub archival_prefixes: Arc<[String]>,
+    /// `archival.allowUnencrypted`: a cluster that is encrypted at rest may archive in plain text.
+    pub archives_unencrypted: bool,
     /// `history.archivalProcessorArchiveDelay`: the pause between two rounds of archiving.
     pub archival_delay: Duration,
     /// `worker.protectedNamespaces`: the names of the namespaces that cannot be deleted.
@@ -213,6 +215,7 @@ impl Default for ApiLimits {
             retention_min: Duration::from_secs(60 * 60),
             retention_applies_to_closed: false,
             archival_prefixes: Arc::default(),
+            archives_unencrypted: false,
             archival_delay: Duration::from_secs(60),
             protected_namespaces: Arc::default(),
             drainage_grace: Duration::from_secs(3 * 60),

@@ -695,6 +695,7 @@ fn named_run(request: &Request) -> &str {
         Request::Delete { run_id }
         | Request::Expire { run_id }
         | Request::EndArchival { run_id, .. }
+        | Request::EndArchivedDeletion { run_id }
         | Request::Query { run_id, .. }
         | Request::Replay { run_id, .. }
         | Request::PollUpdate { run_id, .. }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
+use everlog_state::{
+    base::reject::Reject,
+    workflow::{execution::Archival, record::InternalRecord},
+};
 use everlog_types::time::Time;
 
 use crate::workflow::{
@@ -18,10 +21,18 @@ use crate::workflow::{
 const AWAITED_RUN_KEPT: Duration = Duration::from_secs(5);
 
 /// Deletes a run, terminating it in the same entry if it is open. If it has pending messages, for
-/// example to its parent or children, it is deleted as soon as they are delivered.
+/// example to its parent or children, it is deleted as soon as they are delivered. It also stays
+/// until it is removed from the archive, so that the archive never serves a run that is gone.
 pub fn delete(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_running() {
         terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
+    }
+
+    if tx.ctx.limits.has_archive && !tx.execution.is_deletion_requested {
+        tx.record(InternalRecord::Archival(Archival::Deleting));
+    } else if !tx.ctx.limits.has_archive && tx.execution.archival == Archival::Deleting {
+        // The namespace has been deleted since, and has no archiver any more.
+        tx.record(InternalRecord::Archival(Archival::NotRequired));
     }
 
     tx.record(InternalRecord::DeletionRequested);
@@ -29,7 +40,7 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
         let until =
             tx.execution.retain_until.unwrap_or(Time::NEVER).min(tx.now() + AWAITED_RUN_KEPT);
         tx.record(InternalRecord::RetainUntil(until));
-    } else if pending::messages(&tx.execution).is_empty() {
+    } else if pending::messages(&tx.execution).is_empty() && !tx.execution.awaits_archival() {
         erase(tx);
     } else {
         tx.record(InternalRecord::RetainUntil(tx.now()));

@@ -24,10 +24,11 @@ pub(super) fn expire_if_due(tx: &mut Transaction<'_>) {
         return;
     }
 
-    // A dataset may have been enabled since the run closed.
+    // A dataset may have been enabled since the run closed. If the store is missing, the archiver
+    // looks for the run once it is back.
     let archived = match run.archival {
-        Archival::Done(datasets) => datasets,
-        Archival::NotRequired | Archival::Pending => Datasets::NONE,
+        Archival::Done(datasets) if !limits.is_archive_missing => datasets,
+        _ => Datasets::NONE,
     };
     if !archived.includes(limits.archived_datasets) && !run.is_deletion_requested {
         tx.record(InternalRecord::Archival(Archival::Pending));
@@ -49,8 +50,17 @@ pub fn expire(tx: &mut Transaction<'_>) -> Decided {
 
 /// Lets a run that was waiting for the archive expire.
 pub fn end_archival(tx: &mut Transaction<'_>, datasets: Datasets) -> Decided {
-    if tx.execution.awaits_archival() {
+    if tx.execution.awaits_archival() && tx.execution.archival == Archival::Pending {
         tx.record(InternalRecord::Archival(Archival::Done(datasets)));
+    }
+    Ok(Some(Reply::Done))
+}
+
+/// Finishes the deletion of a run that the archive no longer has.
+pub fn end_archived_deletion(tx: &mut Transaction<'_>) -> Decided {
+    if tx.execution.archival == Archival::Deleting {
+        tx.record(InternalRecord::Archival(Archival::NotRequired));
+        expire_if_due(tx);
     }
     Ok(Some(Reply::Done))
 }

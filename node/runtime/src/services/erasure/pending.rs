@@ -11,7 +11,7 @@ use everlog_state::{
         reject::Reject,
         rows::{self, Kind},
     },
-    workflow::execution::Execution,
+    workflow::{execution::Execution, run_rows},
 };
 use everlog_types::{
     id::{BlockId, NamespaceId},
@@ -83,7 +83,17 @@ fn in_block(cluster: &Cluster, tables: &Tables, block: BlockId, due: Time) -> Ve
         state.is_some_and(|state| state.is_deletion_requested)
     };
 
+    // First, because such a run gets the rows below when it has left the archive.
     let mut found = Vec::new();
+    for archived in cluster.namespaces.values().filter(|it| it.has_archive()) {
+        let prefix = run_rows::archived_deletions(block, &archived.id);
+        let runs = tables.scan(prefix.clone(), rows::end_of(&prefix)).keys().filter_map(|key| {
+            rows::parse_ranked_run(&archived.id, &key[prefix.len() - size_of::<Time>()..])
+        });
+        let runs = runs.take(NAMED_MAX);
+        found.extend(runs.map(|run| format!("{}, which is still in the archive", workflow(run))));
+    }
+
     for slot in block.slots() {
         // In this order, because a run gets its wake-up row when its last message is delivered.
         let busy = keys(slot, Kind::PendingWork, rows::kind_end(slot, Kind::PendingWork));

@@ -30,7 +30,7 @@ pub(super) const SUFFIX: &str = ".backup";
 const FOREIGN: &str = "not an Everlog backup";
 const DAMAGED: &str = "the backup is damaged or incomplete";
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     /// The format version of the rows, which is that of the data directory.
     pub format_version: u32,
@@ -49,6 +49,12 @@ pub struct Header {
     pub id: u64,
     /// An estimate of the size of a full backup at this time.
     pub stored_bytes: u64,
+    /// Whether the schedule has taken it. The schedule deletes no other.
+    #[serde(default)]
+    pub is_scheduled: bool,
+    /// The time of the latest backup before which data may have been deleted on request.
+    #[serde(default)]
+    pub follows_deletion: Time,
 }
 
 /// The start of an incremental backup.
@@ -212,6 +218,8 @@ mod tests {
             full_because: None,
             id: 4,
             stored_bytes: 8,
+            is_scheduled: false,
+            follows_deletion: Time(0),
             time: Time(7),
         };
         (header, vec![(1, b"first".into()), (3, b"second".into())])

@@ -9,7 +9,7 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
-use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
+use everlog_engine::cluster::{self, Member, MemberState, Record};
 use everlog_raft::data_dir::{DataDir, Origin};
 use everlog_raft_store::{
     Error as StoreError, Machine as _, Options, Payload, Restore, Salvaged, Store,
@@ -19,20 +19,16 @@ use everlog_runtime::{
     admin::membership, drivers::state_machine::StateMachine, services::history_repair::describe,
     storage,
 };
+use everlog_types::time::Time;
 
 use super::{
-    file::{Reader, Summary},
+    file::{Header, Reader, Summary},
     target::Target,
 };
 
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may
-/// differ from the backup's. Returns the files that were restored, and the API keys that are valid
-/// again.
-pub fn restore(
-    config: &Config,
-    target: &mut Target,
-    name: &str,
-) -> Result<(Vec<Summary>, Vec<Arc<ApiKey>>)> {
+/// differ from the backup's. Returns the files that were restored.
+pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<Summary>> {
     let data = &config.data_dir;
     ensure!(
         DataDir::origin(data)? == Origin::None,
@@ -57,7 +53,9 @@ pub fn restore(
 
     // The full backup has brought back the bytes of everything that was deleted after it.
     dir.save_erased_seconds(summaries[0].header.time.proto().seconds)?;
-    Ok((summaries, block_on(opened.force_new_cluster(config, &dir))?))
+    let Header { cluster_id, time, .. } = target.header(name)?;
+    block_on(opened.force_new_cluster(config, &dir, &cluster_id, Some(time)))?;
+    Ok(summaries)
 }
 
 /// The kinds of imperfect data that the operator accepts.
@@ -154,7 +152,7 @@ pub async fn recover(
     let incomplete = spawn_blocking(move || history::incomplete(&tables, lost, &dropped)).await?;
 
     let cluster = mine.machine.cluster();
-    mine.force_new_cluster(config, dir).await?;
+    mine.force_new_cluster(config, dir, &dir.cluster_id().unwrap_or_default(), None).await?;
     damage.extend(
         incomplete
             .iter()
@@ -233,12 +231,15 @@ impl Opened {
         })
     }
 
-    /// Returns the API keys that the new cluster accepts.
+    /// Continues the cluster with `former_id`: as a copy if it is restored from a `backup` of that
+    /// time, and otherwise in its place.
     async fn force_new_cluster(
         mut self,
         config: &Config,
         dir: &DataDir,
-    ) -> Result<Vec<Arc<ApiKey>>> {
+        former_id: &str,
+        backup: Option<Time>,
+    ) -> Result<()> {
         self.machine.load(&self.store.tables())?;
         // The rows may have been written without passing through the state machine.
         self.machine.restored(0);
@@ -248,6 +249,7 @@ impl Opened {
         let clock = Clock::default();
         let mut records =
             cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
+        records.push(cluster::inherit_ownership(&old, former_id, backup));
         // The ids of all other `peers` are retired below, so the cluster must not assign those that
         // it never had.
         for peer in config
@@ -279,6 +281,6 @@ impl Opened {
         dir.raise_feature_level(old.feature_level)?;
         let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();
         dir.finish_force_new_cluster(everlog_common::random::uuid().to_string(), former)?;
-        Ok(old.api_keys.values().filter(|key| clock.time() < key.expires).cloned().collect())
+        Ok(())
     }
 }

@@ -13,8 +13,8 @@ use everlog_runtime::drivers::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
-use everlog_state::base::{backup_mark::BackupMark, reject::Reject};
-use everlog_types::id::ShardId;
+use everlog_state::base::{backup_mark::BackupMark, codec, reject::Reject};
+use everlog_types::{id::ShardId, time::Time};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -43,6 +43,8 @@ pub(super) struct PinTables {
     pub id: u64,
     /// The mark of an earlier backup.
     pub base: Option<BackupMark>,
+    #[serde(rename = "+time", default, skip_serializing_if = "codec::is_default")]
+    pub time: Time,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,6 +52,9 @@ pub(super) struct PinnedShards {
     /// The shards of which the node has a replica.
     pub shards: BTreeMap<ShardId, PinnedShard>,
     pub feature_level: u32,
+    /// See [`Deletions`].
+    #[serde(rename = "+follows_deletion", default, skip_serializing_if = "codec::is_default")]
+    pub follows_deletion: Time,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -115,6 +120,19 @@ struct Stream {
 #[derive(Clone, Default)]
 struct Pins(Arc<Mutex<BTreeMap<u64, (Arc<Pinned>, Instant)>>>);
 
+/// The store's count of deletions on request, and the time of the first backup that has seen it.
+/// The count is not stored, so the first backup after a start is taken to follow a deletion.
+#[derive(Clone, Default)]
+struct Deletions(Arc<Mutex<Option<(u64, Time)>>>);
+
+impl Deletions {
+    fn first_backup_after_last(&self, count: u64, backup: Time) -> Time {
+        let mut seen = self.0.lock();
+        seen.take_if(|(known, _)| *known != count);
+        seen.get_or_insert((count, backup)).1
+    }
+}
+
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     let state = (context.clone(), Pins::default());
     handlers.add(context, async |context, HoldProposals { shard, millis }| {
@@ -123,8 +141,13 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         }
         Ok(())
     });
-    handlers.add(&state, async |(context, pins), PinTables { id, base }| {
-        Ok(pin(&context, pins, id, base))
+    let pinning = (state.clone(), Deletions::default());
+    handlers.add(&pinning, async |((context, pins), deletions), PinTables { id, base, time }| {
+        // Read first, so that a deletion which the snapshot lacks counts for the next backup.
+        let follows_deletion = deletions.first_backup_after_last(context.tables.marks(), time);
+        let shards = pin(&context, pins, id, base);
+        let feature_level = context.cluster.borrow().feature_level;
+        Ok(PinnedShards { shards, feature_level, follows_deletion })
     });
     handlers.add(context, async |context, MarkBackup { shard, mark }| {
         context.propose(shard, mark.encode()).await
@@ -140,7 +163,12 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     });
 }
 
-fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> PinnedShards {
+fn pin(
+    context: &NodeContext,
+    pins: Pins,
+    id: u64,
+    base: Option<BackupMark>,
+) -> BTreeMap<ShardId, PinnedShard> {
     let view = context.tables.pin();
     let mut shards = BTreeMap::new();
     for shard in context.router.shards() {
@@ -160,7 +188,7 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
 
     pins.0.lock().insert(id, (Arc::new(Pinned { view, stream: Mutex::default() }), Instant::now()));
     tokio::spawn(unpin_when_idle(pins, id));
-    PinnedShards { shards, feature_level: context.cluster.borrow().feature_level }
+    shards
 }
 
 async fn unpin_when_idle(pins: Pins, id: u64) {

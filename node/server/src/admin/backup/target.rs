@@ -17,8 +17,8 @@ use super::{
     file::{self, Base, Header, PREFIX, Reader, SUFFIX, Summary},
     sealed,
 };
-use everlog_common::encryption::Encryption;
-use everlog_raft_store::{Inventory, Verifier};
+use everlog_common::{config::Backup, encryption::Encryption};
+use everlog_raft_store::{Inventory, Verifier, disk::private};
 
 #[cfg(feature = "object-store")]
 use crate::bucket::{Bucket, Upload};
@@ -32,8 +32,8 @@ const SMALL_CHAIN_BYTES: u64 = 256 << 20;
 /// on a damaged one.
 const VERIFY_EVERY_FILES: usize = 12;
 const PARTIAL: &str = ".partial";
-/// The suffix of an empty file beside a backup that lacks lost history. Its header is written
-/// before that is known.
+/// The suffix of a file beside a backup that lacks lost history, with the number of lost bytes. The
+/// backup's header is written before that is known.
 const LACKS_HISTORY: &str = ".lacks-history";
 /// A partial file that has not been modified for this long was left by a crashed process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
@@ -121,13 +121,21 @@ impl Target {
         }
     }
 
+    /// Creates the directory, if the target is one. Saving does not, since a volume may be away.
+    pub fn create(&self) -> Result<()> {
+        match &self.medium {
+            Medium::Directory(dir) => private::create_dir_all(dir)
+                .with_context(|| format!("cannot create the directory {}", dir.display())),
+            #[cfg(feature = "object-store")]
+            Medium::Bucket(_) => Ok(()),
+        }
+    }
+
     fn save_file(
         &self,
         dir: &Path,
         write: impl FnOnce(&mut dyn Write) -> Result<()>,
     ) -> Result<Summary> {
-        fs::create_dir_all(dir)
-            .with_context(|| format!("cannot create the directory {}", dir.display()))?;
         for (name, metadata) in files(dir, PARTIAL)? {
             if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                 self.remove_file(&name)?;
@@ -147,7 +155,9 @@ impl Target {
 
         file.sync_all()?;
         if let Some(note) = loss_note(&summary) {
-            File::create(dir.join(note))?;
+            let mut note = File::create(dir.join(note))?;
+            writeln!(note, "{}", summary.lost_bytes)?;
+            note.sync_all()?;
         }
         partial.persist(dir.join(summary.header.name()))?;
         File::open(dir)?.sync_all()?;
@@ -181,7 +191,9 @@ impl Target {
         })?;
 
         if let Some(note) = loss_note(&summary) {
-            bucket.upload(&note, 0).finish()?;
+            let mut note = bucket.upload(&note, 0);
+            writeln!(note, "{}", summary.lost_bytes)?;
+            note.finish()?;
         }
         upload.finish()?;
         Ok(summary)
@@ -275,23 +287,29 @@ impl Target {
     }
 
     /// Decides whether the next backup can build on the `newest` one. Its chain must be complete,
-    /// use the current master key, have fewer than `increments_max` increments, and not be mostly
-    /// obsolete.
-    pub fn base(&mut self, newest: Option<&Header>, increments_max: usize) -> Base {
+    /// use the current master key, have fewer than `increments_max` increments, not be mostly
+    /// obsolete, and not keep deleted data for much longer than `keep` backups.
+    pub fn base(&mut self, newest: Option<&Header>, config: &Backup) -> Base {
         let Some(newest) = newest else {
             return Base::Missing("the target has no readable backup of this cluster".to_owned());
         };
-        match self.check_base(newest, increments_max) {
+        match self.check_base(newest, config) {
             Ok(()) => Base::Backup(Box::new(newest.clone())),
             Err(why) => Base::Missing(format!("{why:#}")),
         }
     }
 
-    fn check_base(&mut self, base: &Header, increments_max: usize) -> Result<()> {
+    fn check_base(&mut self, base: &Header, config: &Backup) -> Result<()> {
+        let Backup { increments_max, keep, .. } = *config;
         let chain = self.chain(&base.name())?;
         ensure!(
             chain.len() <= increments_max,
             "the last full backup has its maximum of {increments_max} increments"
+        );
+
+        ensure!(
+            chain.len() < keep || base.follows_deletion <= self.header(&chain[0])?.time,
+            "the earlier backups may have data that was deleted on request"
         );
 
         // A repair changes no sequence number, so an increment would lack the repaired rows too.
@@ -377,6 +395,15 @@ impl Target {
         let shards = 0..self.header(name)?.ends.len() as u64;
         summaries.reverse();
         Ok((summaries, verifier.finish(shards).with_context(|| format!("cannot restore {name}"))?))
+    }
+
+    /// The backups that lack lost history, each with a text that differs if the loss does.
+    pub(super) fn losses(&self) -> Result<BTreeMap<String, String>> {
+        let loss = |note: String| {
+            let text = io::read_to_string(self.stored(&note)?.0)?;
+            Ok((note.trim_end_matches(LACKS_HISTORY).to_owned(), text))
+        };
+        self.names_with(LACKS_HISTORY)?.into_keys().map(loss).collect()
     }
 
     /// Deletes a backup.

@@ -21,6 +21,8 @@ pub enum Archival {
     Pending,
     /// The datasets that have the run.
     Done(Datasets),
+    /// The run was deleted on request, and stays until the archive no longer has it.
+    Deleting,
 }
 
 /// The error with which a run has recently closed.
@@ -33,9 +35,13 @@ pub struct RecentFailure {
 }
 
 impl Execution {
-    /// A deletion on request does not wait for the archive.
+    /// Whether the archiver has yet to add or remove the run.
     pub fn awaits_archival(&self) -> bool {
-        self.archival == Archival::Pending && !self.is_deletion_requested
+        match self.archival {
+            Archival::Pending => !self.is_deletion_requested,
+            Archival::Deleting => true,
+            Archival::NotRequired | Archival::Done(_) => false,
+        }
     }
 
     /// The time at which the run's [`RecentFailure`] is no longer reported.

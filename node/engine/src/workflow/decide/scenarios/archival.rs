@@ -111,7 +111,7 @@ fn a_run_is_archived_again_for_a_dataset_that_was_enabled_later() {
 }
 
 #[test]
-fn a_deletion_does_not_wait_for_the_archive_but_a_shorter_period_does() {
+fn a_deletion_does_not_wait_for_a_uri_but_a_shorter_period_does() {
     let mut scenario = scenario(BOTH);
     scenario.steps("start kept; terminate kept; start gone; terminate gone; delete gone");
     scenario.steps("start open; delete open");
@@ -119,6 +119,46 @@ fn a_deletion_does_not_wait_for_the_archive_but_a_shorter_period_does() {
     scenario.steps("wait 10s");
     assert_eq!((stored(&scenario), waiting(&scenario).len()), (vec!["kept".to_owned()], 1));
 
+    end_archival(&mut scenario, BOTH);
+    scenario.steps("wait 1s");
+    assert_eq!(stored(&scenario).len(), 0);
+}
+
+#[test]
+fn a_deleted_run_stays_until_the_archive_no_longer_has_it() {
+    let mut scenario = scenario(BOTH);
+    Arc::make_mut(&mut scenario.tables.limits).has_archive = true;
+    scenario.steps("start early; terminate early; wait 1s; start purged; delete purged");
+    scenario.steps("start gone; terminate gone; delete gone; delete gone; new-leader; wait 10s");
+
+    // The archiver may have been writing the run when it was deleted.
+    let run_id = String::new();
+    scenario.request("gone", Request::EndArchival { run_id, datasets: BOTH }).unwrap();
+    scenario.steps("wait 600s");
+    let tables = Counted { tables: &scenario.tables, reads: 0.into() };
+    let blocks: Vec<_> = BlockId::all().collect();
+    let first = Unarchived::read(&tables, &blocks, &scenario.key("").namespace_id, &[], 2);
+    assert_eq!((first.deleted.len(), first.rows.len()), (2, 0));
+
+    scenario.request("gone", Request::EndArchivedDeletion { run_id: String::new() }).unwrap();
+    assert_eq!(stored(&scenario), ["early", "purged"]);
+
+    Arc::make_mut(&mut scenario.tables.limits).has_archive = false;
+    scenario.steps("delete purged");
+    assert_eq!(stored(&scenario), ["early"]);
+}
+
+#[test]
+fn an_archived_run_does_not_expire_while_the_store_is_missing() {
+    let mut scenario = scenario(BOTH);
+    scenario.steps("start w; terminate w");
+    end_archival(&mut scenario, BOTH);
+
+    Arc::make_mut(&mut scenario.tables.limits).is_archive_missing = true;
+    scenario.steps("wait 600s");
+    assert_eq!(waiting(&scenario).len(), 1);
+
+    Arc::make_mut(&mut scenario.tables.limits).is_archive_missing = false;
     end_archival(&mut scenario, BOTH);
     scenario.steps("wait 1s");
     assert_eq!(stored(&scenario).len(), 0);

@@ -1,4 +1,4 @@
-//! The place of an archive: a directory, or a prefix in an object store.
+//! An outside store: a directory, or a prefix in an object store.
 //!
 //! All methods block, and must be called from a blocking thread of a Tokio runtime.
 
@@ -23,29 +23,81 @@ const PARTIAL_DIR: &str = ".partial";
 const ABANDONED_AFTER: Duration = Duration::from_hours(6);
 
 /// Writes the contents of a new file.
-pub(super) type Contents<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
+pub(crate) type Contents<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
 
-/// Immutable files. A path is relative, with slashes. Only a file that does not exist gives
+/// Whole files. A path is relative, with slashes. Only a file that does not exist gives
 /// [`ErrorKind::NotFound`].
-pub(super) trait Store: Send + Sync {
+pub(crate) trait Store: Send + Sync {
     /// The names in a directory, each with its size in bytes if it is a file. Empty if the
     /// directory does not exist.
     fn list(&self, dir: &str) -> io::Result<Vec<(String, Option<u64>)>>;
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes>;
 
-    /// Creates a file of about this size. It appears atomically, and is durable on return.
+    /// Creates or replaces a file of about this size, atomically. It is durable on return.
     fn create(&self, path: &str, expected_bytes: u64, contents: Contents<'_>) -> io::Result<()>;
 
     fn delete(&self, path: &str) -> io::Result<()>;
+
+    /// Allows [`Self::create`], once the store is known to be the right one. So a volume that goes
+    /// away later gets no file below its mount point.
+    fn allow_writes(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Fails if the work should stop. Long computations call it.
+    fn proceed(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
-/// Opens one of `archival.allowedPrefixes`.
-pub(super) fn open(prefix: &str) -> io::Result<Arc<dyn Store>> {
-    match prefix.strip_prefix("file://") {
+/// The path of a name in a directory, which is empty for the root.
+pub(crate) fn join(dir: &str, name: &str) -> String {
+    if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
+}
+
+/// A store whose requests fail once `is_wanted` is false. That ends the thread that makes them.
+pub(crate) struct Stoppable<F> {
+    pub store: Arc<dyn Store>,
+    pub is_wanted: F,
+}
+
+impl<F: Fn() -> bool + Send + Sync> Store for Stoppable<F> {
+    fn list(&self, dir: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        self.proceed()?;
+        self.store.list(dir)
+    }
+
+    fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
+        self.proceed()?;
+        self.store.read(path, range)
+    }
+
+    fn create(&self, path: &str, expected_bytes: u64, contents: Contents<'_>) -> io::Result<()> {
+        self.proceed()?;
+        self.store.create(path, expected_bytes, contents)
+    }
+
+    fn delete(&self, path: &str) -> io::Result<()> {
+        self.proceed()?;
+        self.store.delete(path)
+    }
+
+    fn allow_writes(&self) -> io::Result<()> {
+        self.store.allow_writes()
+    }
+
+    fn proceed(&self) -> io::Result<()> {
+        (self.is_wanted)().then_some(()).ok_or_else(|| io::Error::other("the work was stopped"))
+    }
+}
+
+/// Opens a URL, or the path of a directory.
+pub(crate) fn open(location: &str) -> io::Result<Arc<dyn Store>> {
+    match location.strip_prefix("file://").or((!location.contains("://")).then_some(location)) {
         Some(root) => Ok(Arc::new(Directory { root: root.into() })),
         #[cfg(feature = "object-store")]
-        None => Ok(Arc::new(Bucket::open(prefix).map_err(io::Error::other)?)),
+        None => Ok(Arc::new(Bucket::open(location).map_err(io::Error::other)?)),
         #[cfg(not(feature = "object-store"))]
         None => Err(io::Error::other(
             "this binary was built without the Cargo feature `object-store`; build it with `--features full`",
@@ -110,11 +162,11 @@ impl Store for Directory {
     fn create(&self, path: &str, _: u64, contents: Contents<'_>) -> io::Result<()> {
         let path = self.root.join(path);
         let dir = path.parent().expect("the path is below the root");
-        self.create_dir(dir)?;
-
         let partial_dir = self.root.join(PARTIAL_DIR);
-        fs::create_dir_all(&partial_dir)?;
-        remove_abandoned(&partial_dir)?;
+        remove_abandoned(&partial_dir).map_err(|error| {
+            io::Error::other(format!("cannot write in {}: {error}", partial_dir.display()))
+        })?;
+        self.create_dir(dir)?;
 
         // The group may read the file, so that a query needs not run as the node's user.
         let permissions = Permissions::from_mode(0o640);
@@ -129,6 +181,13 @@ impl Store for Directory {
 
     fn delete(&self, path: &str) -> io::Result<()> {
         fs::remove_file(self.root.join(path))
+    }
+
+    fn allow_writes(&self) -> io::Result<()> {
+        match fs::create_dir(self.root.join(PARTIAL_DIR)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created,
+        }
     }
 }
 
@@ -163,12 +222,4 @@ impl Store for Bucket {
     fn delete(&self, path: &str) -> io::Result<()> {
         Bucket::delete(self, path)
     }
-}
-
-/// The files of one dataset of one namespace.
-#[derive(Clone)]
-pub(super) struct Files {
-    pub store: Arc<dyn Store>,
-    /// The directory of the objects. That of the index is beside it.
-    pub dir: String,
 }
