@@ -535,6 +535,9 @@ pub struct StatusReply {
     /// Its data directory is encrypted.
     #[prost(bool, tag = "37")]
     pub encrypted: bool,
+    /// It knows no other node from its configuration, and bootstraps automatically if its directory is empty.
+    #[prost(bool, tag = "38")]
+    pub bootstraps_alone: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {

@@ -253,6 +253,17 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         output.note(format!("warning: {warning}"));
     }
 
+    // Only calls from the other nodes keep it from that, and they may be down at the time.
+    for status in reports.iter().flat_map(|report| &report.status) {
+        if status.bootstraps_alone && reports.len() > 1 {
+            output.note(format!(
+                "warning: node {} could start a second cluster if it loses its disk; replace its \
+                 `--bootstrap-expect 1` with `--join`",
+                status.node_id
+            ));
+        }
+    }
+
     let formats = reports.iter().flat_map(|report| &report.status).map(|it| it.format_version);
     if formats.clone().min() != formats.clone().max() {
         formats.clone().try_for_each(everlog_raft::data_dir::MixedFormats::check)?;

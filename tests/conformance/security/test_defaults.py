@@ -62,6 +62,8 @@ def grow(cluster):
 
 def test_a_grown_node_does_not_bootstrap_again(cluster):
     first, others = grow(cluster)
+    advice = "replace its `--bootstrap-expect 1`"
+    until(lambda: status(cluster).count(advice), 1, "the warning about the first node")
     wipe(first)
     # Without the automatic bootstrap, no race with the calls decides this test.
     first.settings.append("bootstrap_expect=0")
@@ -72,6 +74,7 @@ def test_a_grown_node_does_not_bootstrap_again(cluster):
     first.kill()
     start(first, "bootstrap_expect=1", f"join=['{others[0].peer}']")
     first.call("DescribeWorkflowExecution", execution={"workflow_id": "order-1"})
+    assert advice not in status(cluster)
 
 
 def test_a_second_cluster_yields_to_members_that_call_late(cluster):

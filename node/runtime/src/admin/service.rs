@@ -36,6 +36,8 @@ pub struct Admin {
     pub me: Member,
     /// The nodes listed in the configuration.
     pub configured: Vec<Member>,
+    /// With an empty directory, the node would bootstrap a cluster of its own.
+    pub bootstraps_alone: bool,
     pub identity: Identity,
     pub dir: Arc<DataDir>,
     pub groups: Groups,
@@ -88,6 +90,7 @@ impl proto::admin_server::Admin for Admin {
         Ok(Response::new(proto::StatusReply {
             draining: self.draining.load(Ordering::Relaxed),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            bootstraps_alone: self.bootstraps_alone,
             api_address: self.me.api.clone(),
             peer_address: self.me.peer.clone(),
             uptime_seconds: self.started.elapsed().as_secs(),

@@ -181,6 +181,7 @@ impl Startup {
         let admin = Admin {
             me: config.me(),
             configured: config.members(),
+            bootstraps_alone: config.bootstrap_expect == 1 && config.join.is_empty(),
             identity: identity.clone(),
             dir: dir.clone(),
             groups: groups.clone(),
