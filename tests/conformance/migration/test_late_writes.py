@@ -116,6 +116,20 @@ def test_a_run_that_was_imported_late_is_named(source, cluster):
     assert "imported after the cutover" in source.move("--verify", code=1)
 
 
+def test_a_schedule_that_was_created_late_is_named(source):
+    def create(name):
+        workflow = {"workflow_id": name, "workflow_type": {"name": "Report"}, **QUEUE}
+        schedule = {"action": {"start_workflow": workflow}, "state": {"paused": True}}
+        source.call("CreateSchedule", schedule_id=name, request_id=name, schedule=schedule)
+        until(lambda: name in [it.schedule_id for it in source.call("ListSchedules").schedules], True, "the list")
+
+    create("early")
+    source.move("--cutover", "--ignore-pollers")
+    create("late")
+    output = source.move("--verify", code=1)
+    assert 'schedule "late": it is only at the source' in output and '"early"' not in output
+
+
 def test_what_is_not_copied_must_be_accepted_by_kind(source):
     source.start("order")
     activity = {"activity_type": {"name": "Refund"}, "start_to_close_timeout": {"seconds": 3_600}, **QUEUE}

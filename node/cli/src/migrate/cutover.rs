@@ -126,7 +126,8 @@ pub(super) async fn run(
         }
 
         sleep(LIST_DELAY).await;
-        let check = Check { imports_new: true, skipped: pass.missing, ..check };
+        let rejected = pass.rejected.keys().cloned().collect();
+        let check = Check { imports_new: true, skipped: pass.missing, rejected, ..check };
         late_writes::check(source, destination, check).await?;
     }
     Ok(())

@@ -24,7 +24,7 @@ use everlog_types::time::Time;
 
 use super::{
     destination::{Destination, Outcome},
-    left_behind,
+    left_behind, settings,
     source::{self, Described, Listed},
     standby::{RunIds, for_each},
     workers::Queues,
@@ -47,6 +47,8 @@ pub(super) struct Check {
     pub imports_new: bool,
     /// The runs that were left at the source on purpose.
     pub skipped: RunIds,
+    /// The entities that were rejected and left there on purpose, by their names in messages.
+    pub rejected: BTreeSet<String>,
     /// The other things that were left there on purpose.
     pub leaves: Vec<left_behind::Kind>,
 }
@@ -55,7 +57,8 @@ pub(super) struct Check {
 pub(super) async fn check(source: &Client, destination: &Destination, check: Check) -> Result<()> {
     let namespace = &destination.namespace;
     let compare = async {
-        let (found, queues) = find(source, destination, &check).await?;
+        let (mut found, queues) = find(source, destination, &check).await?;
+        found.extend(late_entities(source, destination, &check).await?);
         anyhow::Ok((found, left_behind::find(source, &queues).await?))
     };
     let (found, left) = compare.await.with_context(|| {
@@ -128,6 +131,38 @@ async fn find(
     })
     .await?;
     Ok((found.into_inner(), queues.into_inner()))
+}
+
+/// Describes the schedules and deployments that only the source has.
+async fn late_entities(
+    source: &Client,
+    destination: &Destination,
+    check: &Check,
+) -> Result<Vec<String>> {
+    let mut missing = Vec::new();
+    let own = ids_here(destination, Kind::Schedule).await?;
+    for id in settings::schedule_ids(source).await? {
+        // A list may still have one that has been deleted.
+        if !own.contains(&id) && settings::describe_schedule(source, &id).await?.is_some() {
+            missing.push(format!("schedule {id:?}"));
+        }
+    }
+
+    let own = ids_here(destination, Kind::Deployment).await?;
+    for name in settings::deployment_names(source).await? {
+        if !own.contains(&name) && settings::read_deployment(source, &name).await?.is_some() {
+            missing.push(format!("deployment {name:?}"));
+        }
+    }
+
+    missing.retain(|entity| !check.rejected.contains(entity));
+    let why = "it is only at the source: it was created late, was rejected, or was deleted here";
+    Ok(missing.iter().map(|entity| format!("{entity}: {why}")).collect())
+}
+
+async fn ids_here(destination: &Destination, kind: Kind) -> Result<BTreeSet<String>> {
+    let (entities, _) = destination.list(kind, "").await?;
+    Ok(entities.into_iter().map(|entity| entity.id).collect())
 }
 
 /// Describes the first thing that a client or a worker has done to a run after its `known` revision.
