@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::{
     cursor_file,
+    format::printable,
     operator::{AnyNode, call, fetch_status},
     print_error,
     server::runtime,
@@ -96,7 +97,7 @@ pub(super) fn run(options: Options) -> Result<()> {
                     format!("<{SYSLOG_PRIORITY}>1 - - everlog - audit - {}\n", line(record))
                         .as_bytes(),
                 )?,
-                None => writeln!(io::stdout(), "{}", crate::format::printable(&line(record)))?,
+                None => writeln!(io::stdout(), "{}", printable(&line(record).to_string()))?,
             }
         }
 

@@ -19,7 +19,7 @@ use everlog_util::text;
 use serde_json::json;
 use tokio::{net::TcpListener, process::Command};
 
-use super::{output::Output, user_process::UserProcess};
+use super::{format::printable, output::Output, user_process::UserProcess};
 use everlog_api::proto::message_of_json;
 use server::ReplayServer;
 
@@ -99,7 +99,11 @@ async fn check_all(
         };
         match &verdict {
             Ok(()) => output.note(format!("ok   {}", file.display())),
-            Err(why) => output.note(format!("FAIL {}: {why}", file.display())),
+            Err(why) => {
+                // Indented, so that no line of a worker's message looks like a verdict.
+                let why = Vec::from_iter(why.lines().map(printable)).join("\n     ");
+                output.note_lines(format!("FAIL {}: {why}", printable(&file.to_string_lossy())));
+            }
         }
         failed += usize::from(verdict.is_err());
         histories.push(json!({ "file": file.to_string_lossy(), "error": verdict.err() }));

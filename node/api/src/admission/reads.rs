@@ -91,8 +91,9 @@ pub(crate) fn demand(operation: &str, message: &[u8]) -> Option<(Source, usize)>
         | "CountNexusOperationExecutions"
         | "CountSchedules" => {
             // A count may take minutes, so it reserves a page only if it may need one.
-            const GROUP: &[u8] = b"group";
-            let has_groups = message.windows(GROUP.len()).any(|it| it.eq_ignore_ascii_case(GROUP));
+            let has_groups = message.array_windows::<6>().any(|[word @ .., next]| {
+                word.eq_ignore_ascii_case(b"group") && next.is_ascii_whitespace()
+            });
             (Source::AllShards, if has_groups { PAGE_BYTES } else { COUNT_BYTES })
         }
         "ListArchivedWorkflowExecutions" => (Source::Archive, PAGE_BYTES),

@@ -34,15 +34,16 @@ impl MemoryPool {
         MemoryPool { capacity, all, shares: WeakMap::default() }
     }
 
-    /// Waits until `bytes` are free. More than the capacity are granted once all of it is free, so
-    /// that work runs alone.
+    /// Waits until `bytes` are free. More than a namespace's share are granted once a whole share
+    /// is free, so that no two such jobs run at once, and none stops the small ones of others.
     pub async fn reserve(&self, namespace_id: &str, bytes: usize) -> Reservation {
         let share_max = self.capacity - self.capacity / LEFT_DIVISOR;
         let share = self.shares.get_or_create(namespace_id, || Semaphore::new(share_max as usize));
 
         // The share comes first, so that no namespace waits for all the waiters of another.
-        let of_share = share.acquire_many_owned(permits(bytes).min(share_max)).await;
-        let of_all = self.all.clone().acquire_many_owned(permits(bytes).min(self.capacity)).await;
+        let wanted = permits(bytes).min(share_max);
+        let of_share = share.acquire_many_owned(wanted).await;
+        let of_all = self.all.clone().acquire_many_owned(wanted).await;
         Reservation { _permits: [of_share, of_all].map(|it| it.expect("they are never closed")) }
     }
 }
@@ -75,15 +76,16 @@ mod tests {
     }
 
     #[test]
-    fn work_that_exceeds_the_capacity_runs_alone() {
+    fn work_that_exceeds_a_share_runs_beside_small_work_only() {
         let pool = MemoryPool::new(4 * MIB);
-        let small = pool.reserve("a", 1).now_or_never().unwrap();
+        let large = pool.reserve("a", 2 * MIB).now_or_never().unwrap();
         let mut huge = pool.reserve("b", usize::MAX).boxed();
         assert!((&mut huge).now_or_never().is_none());
 
-        drop(small);
+        drop(large);
         let huge = huge.now_or_never().unwrap();
-        assert!(pool.reserve("a", 1).now_or_never().is_none());
+        assert!(pool.reserve("a", MIB).now_or_never().is_some());
+        assert!(pool.reserve("a", usize::MAX).now_or_never().is_none());
 
         // The waiter that has just left holds nothing.
         drop(huge);

@@ -9,8 +9,8 @@
 //! bootstrapped has lost its data, and must recover before it votes.
 //!
 //! A cluster may have grown beyond the configured members. If those have all lost their data, only
-//! the calls of the later members show that the cluster exists. So a node that receives one never
-//! bootstraps, and one that has just bootstrapped stops.
+//! the calls of the later members show that the cluster exists. So a node does not bootstrap
+//! while it receives them, and one that has just bootstrapped stops.
 //!
 //! A node of an existing cluster also checks its peers. If most of them are in another cluster, it
 //! has the wrong data directory or the wrong addresses.
@@ -44,6 +44,8 @@ pub const BOOTSTRAP_DELAY: Duration = transport::REDIAL_EVERY.saturating_mul(2);
 /// A new cluster yields to an existing one for this long: its members may be slow to find a machine
 /// that was down. Later, the caller is more likely the remnant of a cluster that was given up.
 const PROBATION: Duration = Duration::from_secs(60);
+/// The members of a living cluster repeat their calls much sooner. A stray call blocks no longer.
+const FOREIGN_CALL_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// The inputs of [`bootstrap`].
 pub struct Bootstrap {
@@ -361,7 +363,9 @@ impl Bootstrap {
             missed_elsewhere = missed_elsewhere.or_else(|| self.obstacle_of(&status));
         }
 
-        let call = self.peers.foreign_call().borrow().clone().filter(|it| self.is_foreign(it));
+        let call = self.peers.foreign_call().borrow().clone();
+        let call =
+            call.filter(|it| self.is_foreign(it) && it.at.elapsed() < FOREIGN_CALL_VALID_FOR);
         let missing = missing.or(call.map(BootstrapObstacle::AddressTaken));
         let own = missing.clone();
         let missing = missing.or(missed_elsewhere);

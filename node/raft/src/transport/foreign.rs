@@ -1,7 +1,7 @@
 //! Calls from the members of another cluster, which show that it has a member at this address.
 
 use everlog_types::id::NodeId;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::metadata::MetadataMap;
 
 use super::{CLUSTER_ID, FROM, IN_FORMAT, Peers, TARGET};
@@ -13,6 +13,7 @@ pub struct ForeignCall {
     pub cluster: String,
     pub from: NodeId,
     pub target: NodeId,
+    pub at: Instant,
 }
 
 impl Peers {
@@ -31,7 +32,8 @@ impl Peers {
             && self.identity().cluster_id() != Some(cluster)
             && self.peer(from).is_err()
         {
-            let call = ForeignCall { cluster: cluster.to_owned(), from, target };
+            let call =
+                ForeignCall { cluster: cluster.to_owned(), from, target, at: Instant::now() };
             self.inner.foreign_call.send_replace(Some(call));
         }
     }

@@ -26,7 +26,7 @@ impl<'a> CountingReader<'a> {
     }
 
     fn tables(&self) -> Option<&Tables> {
-        Some(self.tables).filter(|_| !self.caller.is_some_and(Caller::has_gone))
+        (!self.caller.is_some_and(Caller::has_gone)).then_some(self.tables)
     }
 
     pub fn rows_read(&self) -> u64 {

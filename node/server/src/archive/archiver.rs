@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use everlog_common::metrics::{
     Metrics,
     limited::{LimitedFamily, Value},
@@ -179,16 +179,7 @@ impl Archiver {
             let Some(namespace) = self.namespace() else { break };
 
             if !deleted.is_empty() {
-                let runs = deleted.iter().map(key_of).collect();
-                let removed = deletion::delete_stored(&self.archives, &namespace, deleted.into());
-                outcome = outcome.and(match removed.await {
-                    Ok(()) => {
-                        // More may follow from a batch, which does not hurry the archiver.
-                        self.archives.hurried.lock().insert(self.namespace_id.clone());
-                        waiting.end_deletion(runs).await
-                    }
-                    Err(reject) => Err(error_of(reject)),
-                });
+                outcome = outcome.and(self.delete(&namespace, &waiting, deleted).await);
             }
 
             if !closed.is_empty() {
@@ -202,6 +193,23 @@ impl Archiver {
             }
         }
         outcome
+    }
+
+    async fn delete(
+        &self,
+        namespace: &Namespace,
+        waiting: &Waiting<'_>,
+        rows: Vec<Row>,
+    ) -> Result<()> {
+        let count = rows.len();
+        let gone =
+            deletion::delete_stored(&self.archives, namespace, rows).await.map_err(error_of)?;
+        waiting.end_deletion(gone.iter().map(key_of).collect()).await?;
+        ensure!(gone.len() == count, "a damaged file may have {} deleted runs", count - gone.len());
+
+        // More may follow from a batch, which does not hurry the archiver.
+        self.archives.hurried.lock().insert(self.namespace_id.clone());
+        Ok(())
     }
 
     /// Fails if a store does.

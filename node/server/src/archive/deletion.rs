@@ -1,6 +1,10 @@
 //! Deletions from the archive. They run on the node of the namespace's archiver.
 
-use std::{io, sync::Arc};
+use std::{
+    io::{self, ErrorKind},
+    slice,
+    sync::Arc,
+};
 
 use everlog_engine::{
     cluster::{Dataset, Namespace, Ownership},
@@ -15,7 +19,6 @@ use super::{
     line,
     removal::Removal,
     stores::{Archives, DeleteArchived, Location, unavailable},
-    waiting::error_of,
 };
 
 pub(super) fn register(handlers: &mut Handlers, archives: &Arc<Archives>) {
@@ -23,38 +26,55 @@ pub(super) fn register(handlers: &mut Handlers, archives: &Arc<Archives>) {
         .add(archives, async |archives, DeleteArchived(run)| delete_expired(&archives, run).await);
 }
 
-/// Removes runs that were deleted on request from both datasets.
+/// Removes runs that were deleted on request from both datasets. Returns the runs that are gone:
+/// a damaged file holds up those that it may have.
 pub(super) async fn delete_stored(
     archives: &Archives,
     namespace: &Namespace,
-    rows: Arc<[Row]>,
-) -> Result<(), Reject> {
+    mut rows: Vec<Row>,
+) -> Result<Vec<Row>, Reject> {
     let ownership = archives.context.cluster.borrow().ownership.clone();
     for dataset in Dataset::ALL.into_iter().filter(|it| namespace.archival_uri(*it).is_some()) {
-        let (rows, ownership) = (rows.clone(), ownership.clone());
-        let removed = remove(archives, namespace, dataset, move |location| {
-            let mut removal = Removal::new(&location.files, dataset);
-            for row in rows.iter() {
-                removal.add(row);
-                if Time(row.start_time) <= ownership.epoch {
-                    let closed = Time(row.start_time)..=Time::NEVER;
-                    removal.look_up((&row.workflow_id, &row.run_id), closed, None)?;
-                }
-            }
-            removal.finish()
-        });
+        // The way out of a store that is gone for good. Nothing is served from it any more.
+        if !namespace.archives(dataset) && archives.locate(namespace, dataset).is_err() {
+            continue;
+        }
 
-        match removed.await {
-            // Disabling archival is the way out of a store that is gone for good.
-            Err(Removing::Unowned(why)) if !namespace.archives(dataset) => tracing::warn!(
-                namespace = namespace.name,
-                "deleted workflows may remain in an archive that is disabled: {:#}",
-                error_of(why)
-            ),
-            removed => removed.map_err(Removing::into_reject)?,
+        let epoch = ownership.epoch;
+        let removed = remove(archives, namespace, dataset, move |location| {
+            let remove = |rows: &[Row]| unless_damaged(remove_rows(location, dataset, rows, epoch));
+            if remove(&rows)? {
+                return Ok(rows);
+            }
+            let one_by_one = rows.into_iter().filter_map(|row| {
+                remove(slice::from_ref(&row)).map(|is_gone| is_gone.then_some(row)).transpose()
+            });
+            one_by_one.collect()
+        });
+        rows = removed.await?;
+    }
+    Ok(rows)
+}
+
+/// A run that began before the promotion at `epoch` may also have closed in the original cluster.
+fn remove_rows(location: &Location, dataset: Dataset, rows: &[Row], epoch: Time) -> io::Result<()> {
+    let mut removal = Removal::new(&location.files, dataset);
+    for row in rows {
+        removal.add(row);
+        if Time(row.start_time) <= epoch {
+            let closed = Time(row.start_time)..=Time::NEVER;
+            removal.look_up((&row.workflow_id, &row.run_id), closed, None)?;
         }
     }
-    Ok(())
+    removal.finish()
+}
+
+/// False if a damaged file, which has been logged, has ended the work.
+fn unless_damaged(outcome: io::Result<()>) -> io::Result<bool> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::InvalidData => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
 }
 
 /// Removes the list's lines of the earlier closes of runs that have closed again after a restore, so
@@ -70,12 +90,14 @@ pub(super) fn unlist_earlier_closes(
             && line::close_time(row) > ownership.restored_from
         {
             let closed = Time(row.start_time)..=Time::NEVER;
-            removal.look_up((&row.workflow_id, &row.run_id), closed, Some(row))?;
+            let found = removal.look_up((&row.workflow_id, &row.run_id), closed, Some(row));
+            unless_damaged(found.map(drop))?;
         }
     }
 
+    // A run that is listed twice is no reason to stop the archival.
     let _removing = visibility.open.removing.lock();
-    removal.finish()
+    unless_damaged(removal.finish()).map(drop)
 }
 
 /// Returns whether the archive had the run.
@@ -100,23 +122,9 @@ async fn delete_expired(archives: &Archives, run: RunKey) -> Result<bool, Reject
             }
             Ok(found)
         });
-        closed = found.await.map_err(Removing::into_reject)?.or(closed);
+        closed = found.await?.or(closed);
     }
     Ok(closed.is_some())
-}
-
-/// The stage at which a removal has failed.
-enum Removing {
-    /// The store is not allowed, does not respond, or is not this cluster's.
-    Unowned(Reject),
-    Failed(Reject),
-}
-
-impl Removing {
-    fn into_reject(self) -> Reject {
-        let (Removing::Unowned(reject) | Removing::Failed(reject)) = self;
-        reject
-    }
 }
 
 /// Runs a removal on a thread. It stops if the archiver moves to another node, where another could
@@ -126,17 +134,16 @@ async fn remove<T: Send + 'static>(
     namespace: &Namespace,
     dataset: Dataset,
     work: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
-) -> Result<T, Removing> {
-    let location = archives.locate_for_archiver(namespace, dataset).map_err(Removing::Unowned)?;
+) -> Result<T, Reject> {
+    let location = archives.locate_for_archiver(namespace, dataset)?;
     let permit = location.open.batches.clone().acquire_owned().await;
     let removing = spawn_blocking(move || {
         let _permit = permit;
-        location.own().map_err(|error| Removing::Unowned(unavailable(error)))?;
+        location.own()?;
 
         let _removing = location.open.removing.lock();
         // A store that has vanished meanwhile looks like one without the runs.
-        let removed = work(&location).and_then(|done| location.own().map(|()| done));
-        removed.map_err(|error| Removing::Failed(unavailable(error)))
+        work(&location).and_then(|done| location.own().map(|()| done))
     });
-    removing.await.map_err(|ended| Removing::Failed(Reject::Internal(ended.to_string())))?
+    removing.await.unwrap_or_else(|ended| Err(io::Error::other(ended))).map_err(unavailable)
 }

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::stores::{Archives, Location};
+use super::stores::Archives;
 
 /// The longest pause before a store that was not found is checked again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -91,7 +91,7 @@ async fn check(archives: &Archives, users: &[(&Namespace, Dataset)]) -> Checked 
         let mut owned = Ok(());
         for (namespace, dataset) in users {
             owned = match archives.locate(namespace, *dataset) {
-                Ok(location) => location.read("", Location::own).await,
+                Ok(location) => location.check().await,
                 Err(reject) => Err(reject),
             };
             if owned.is_ok() {

@@ -18,7 +18,7 @@ use everlog_engine::{
 use everlog_raft_store::threads::spawn_blocking;
 use everlog_runtime::drivers::{
     context::NodeContext,
-    permits::PermitPool,
+    permits::{Permit, PermitPool},
     rpc::{Rpc, rpcs},
 };
 use everlog_state::base::reject::Reject;
@@ -75,6 +75,8 @@ pub(crate) struct Archives {
 pub(super) struct OpenStore {
     store: Arc<dyn Store>,
     reads: PermitPool,
+    /// The monitor's own, so that a busy store is not taken for a missing one.
+    checks: PermitPool,
     pub batches: Arc<Semaphore>,
     /// Held during a [removal](super::removal).
     pub removing: Mutex<()>,
@@ -154,6 +156,7 @@ impl Archives {
             let open = OpenStore {
                 store: store::open(prefix).map_err(|error| cannot(error.to_string()))?,
                 reads: PermitPool::new(READS_MAX, NAMESPACE_READS_MAX),
+                checks: PermitPool::new(READS_MAX, READS_MAX),
                 batches: Arc::new(Semaphore::new(BATCHES_MAX)),
                 removing: Mutex::default(),
             };
@@ -221,8 +224,14 @@ impl Location {
         self
     }
 
-    /// Runs blocking work that is short, in the share of `tenant`. It stops when the caller leaves.
-    pub(super) async fn read<T: Send + 'static>(
+    /// [Owns](Self::own) the store, for the monitor.
+    pub(super) async fn check(self) -> Result<(), Reject> {
+        let permit = self.open.checks.acquire("").await;
+        self.run(permit, Location::own).await
+    }
+
+    /// Runs blocking work that is short, in the share of `tenant`.
+    async fn read<T: Send + 'static>(
         self,
         tenant: &str,
         read: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
@@ -230,6 +239,15 @@ impl Location {
         let Ok(permit) = timeout(READ_WAIT_MAX, self.open.reads.acquire(tenant)).await else {
             return Err(Reject::Unavailable("the archive is busy, or does not respond".into()));
         };
+        self.run(permit, read).await
+    }
+
+    /// The work stops when the caller leaves.
+    async fn run<T: Send + 'static>(
+        self,
+        permit: Permit,
+        read: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Reject> {
         let caller = Arc::new(());
         let waiting = Arc::downgrade(&caller);
         let location = self.only_while(move || waiting.strong_count() > 0);

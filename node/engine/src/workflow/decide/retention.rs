@@ -32,7 +32,9 @@ pub(super) fn expire_if_due(tx: &mut Transaction<'_>) {
     };
     if !archived.includes(limits.archived_datasets) && !run.is_deletion_requested {
         tx.record(InternalRecord::Archival(Archival::Pending));
-    } else if limits.may_expire(run.close_time, limits.retention_of(run.status())) {
+    } else if run.is_deletion_requested
+        || limits.may_expire(run.close_time, limits.retention_of(run.status()))
+    {
         delete::erase(tx);
     } else {
         tx.record(InternalRecord::RetainUntil(tx.now() + EXPIRY_RETRY_DELAY));
