@@ -66,6 +66,7 @@ use crate::{
         messenger,
         nexus::{self, NexusDispatch},
         overrides,
+        retry::Retry,
     },
     services::{
         deployments, time_series, top,
@@ -308,7 +309,8 @@ impl Metadata for NodeBackend {
     }
 
     async fn refresh(&self) -> Result<(), CallError> {
-        Ok(cluster::refresh(&self.context).await?)
+        // Like a call to a workflow, it outlasts an election or a transfer of leadership.
+        Ok(Retry::LEADER_CHANGE.run(|| cluster::refresh(&self.context)).await?)
     }
 
     async fn change(

@@ -26,7 +26,7 @@ use everlog_runtime::{
         membership::{self, plan},
         upgrade,
     },
-    drivers::{cluster, context::NodeContext},
+    drivers::{cluster, context::NodeContext, retry::Retry},
     services::{
         audit::{self, AuditCursor},
         erasure::Eraser,
@@ -65,6 +65,10 @@ impl Operator {
         change: plan::Change,
     ) -> Replied<proto::Done> {
         done(audited(request, membership::change(&self.context, change)).await)
+    }
+
+    async fn refresh(&self) -> Result<(), Status> {
+        Retry::LEADER_CHANGE.run(|| cluster::refresh(&self.context)).await.map_err(of_reject)
     }
 
     async fn commit<T>(&self, request: &Request<T>, change: Change) -> Replied<proto::Done> {
@@ -193,7 +197,7 @@ impl operator_server::Operator for Operator {
         &self,
         request: Request<proto::ListMetadataRequest>,
     ) -> Replied<proto::ListMetadataReply> {
-        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        self.refresh().await?;
         let cluster = self.context.cluster.borrow().clone();
         let namespace = &request.get_ref().namespace;
         let object = |kind: Kind, name, bytes: usize| proto::MetadataObject {
@@ -271,7 +275,7 @@ impl operator_server::Operator for Operator {
         &self,
         _: Request<proto::ListApiKeysRequest>,
     ) -> Replied<proto::ListApiKeysReply> {
-        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        self.refresh().await?;
         Ok(Response::new(proto::ListApiKeysReply {
             keys: self.context.cluster.borrow().api_keys.values().map(api_key).collect(),
         }))
@@ -380,7 +384,7 @@ impl operator_server::Operator for Operator {
         &self,
         request: Request<proto::PromoteRequest>,
     ) -> Replied<proto::PromoteReply> {
-        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        self.refresh().await?;
         let cluster = self.context.cluster.borrow().clone();
         if !cluster.ownership.is_copy() {
             return Ok(Response::new(proto::PromoteReply::default()));
