@@ -175,7 +175,9 @@ fn create(
     }
 
     let summary = target.save(|file| fetch(address, base, file))?;
-    let (json, text) = describe("is written", &[summary]);
+    let why = summary.header.full_because.clone();
+    let (json, mut text) = describe("is written", &[summary]);
+    text.extend(why.map(|why| format!("It is a full backup, because {why}.\n")));
     output.result_lines(json, text);
     Ok(())
 }
@@ -302,12 +304,6 @@ fn describe(outcome: &str, summaries: &[Summary]) -> (Value, String) {
         text += &format!(
             "{name} {outcome}: {rows} {content} of cluster {}, as of {time}\n",
             header.cluster_id
-        );
-        text.extend(
-            header
-                .full_because
-                .as_ref()
-                .map(|why| format!("It is a full backup, because {why}.\n")),
         );
         if *lost_bytes > 0 {
             text += &format!(

@@ -102,8 +102,8 @@ impl Place {
         let epochs: Vec<i64> = listed.iter().filter_map(|(name, _)| name.parse().ok()).collect();
         if epochs.is_empty() && !may_adopt()? {
             return Err(io::Error::other(format!(
-                "{} lacks the marker of this cluster: its volume is not mounted, or not shared by all nodes, or \
-                 it was replaced. If it is the right store, create the empty file {}/{} in it",
+                "{} lacks the marker of this cluster. Mount its volume on every node. Only if it has never been \
+                 used, or the former store is gone for good, create the empty file {}/{} in it",
                 self.location,
                 self.markers(),
                 self.owner.epoch

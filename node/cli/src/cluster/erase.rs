@@ -8,7 +8,7 @@ use crate::{operator::dialer, output::Output};
 
 /// The places that no erasure reaches.
 const REMAINING_COPIES: [&str; 5] = [
-    "scheduled backups, until `backup.keep` newer ones exist",
+    "scheduled backups, until at most twice `backup.keep` newer ones exist",
     "backups that were taken manually, until you delete them",
     "the archive of a deleted namespace, until you delete it",
     "enabled event logs, until their events expire",

@@ -372,11 +372,12 @@ impl operator_server::Operator for Operator {
         _: Request<proto::BackupStatusRequest>,
     ) -> Replied<proto::BackupStatusReply> {
         let status = self.backups.status().clone();
+        let is_copy = self.context.cluster.borrow().ownership.is_copy();
         Ok(Response::new(proto::BackupStatusReply {
             target: status.target,
             every_seconds: status.every_seconds,
             newest_unix_seconds: status.newest,
-            error: status.error,
+            error: status.error.or(is_copy.then(|| COPY_WARNING.to_owned())),
         }))
     }
 

@@ -91,7 +91,8 @@ fn in_block(cluster: &Cluster, tables: &Tables, block: BlockId, due: Time) -> Ve
             rows::parse_ranked_run(&archived.id, &key[prefix.len() - size_of::<Time>()..])
         });
         let runs = runs.take(NAMED_MAX);
-        found.extend(runs.map(|run| format!("{}, which is still in the archive", workflow(run))));
+        let why = "which is still in the archive (see `everlog cluster status`)";
+        found.extend(runs.map(|run| format!("{}, {why}", workflow(run))));
     }
 
     for slot in block.slots() {

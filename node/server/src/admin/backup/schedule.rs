@@ -1,7 +1,7 @@
 //! Scheduled backups. The leader of shard 0 takes them. The files in the target determine when the
 //! next one is due, so the schedule survives restarts and leader changes.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow, ensure};
 use everlog_api::status::of_reject;
@@ -19,6 +19,7 @@ use crate::{
     store::{self, Store},
 };
 
+const FIRST_FORMAT_WITH_MARKERS: u32 = 23;
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum delay before a failed backup is retried.
@@ -86,7 +87,7 @@ pub async fn take_now(backups: Arc<Backups>) -> Result<()> {
     audit::record(&backups.context, "Backup", String::new()).await;
     spawn_blocking(move || {
         let mut target = Target::new(&config.backup.target, &config.encryption)?;
-        own(&backups, &target, &store::open(&config.backup.target)?)?;
+        own(&backups, &mut target, &store::open(&config.backup.target)?)?;
         let ours = of_this_cluster(&backups, &mut target)?;
         let newest = newest_scheduled(&mut target, &ours);
         create_backup(&backups, &mut target, newest, false).map(drop)
@@ -124,8 +125,9 @@ fn back_up_if_due(backups: &Backups, target: &mut Target, store: &Arc<dyn Store>
     expire(target, &ours, config.keep)
 }
 
-/// Fails unless the target is this cluster's. A target gets its marker only once, at its first use.
-fn own(backups: &Backups, target: &Target, store: &Arc<dyn Store>) -> Result<()> {
+/// Fails unless the target is this cluster's. A target gets its marker at its first use, or if it has
+/// backups from before there were markers.
+fn own(backups: &Backups, target: &mut Target, store: &Arc<dyn Store>) -> Result<()> {
     let (context, location) = (&backups.context, &backups.config.backup.target);
     let rejected = |reject| anyhow!("{}", of_reject(reject).message());
     let is_new = || !context.cluster.borrow().ownership.backup_targets.contains(location);
@@ -140,7 +142,11 @@ fn own(backups: &Backups, target: &Target, store: &Arc<dyn Store>) -> Result<()>
     let owner = Owner::of(context);
     let place =
         Place { store: store.clone(), dir: String::new(), location: location.clone(), owner };
-    let owned = place.own(|| Ok(is_new));
+    let owned = place.own(|| {
+        let predates_markers = |it: &Header| it.format_version < FIRST_FORMAT_WITH_MARKERS;
+        let ours = target.of_cluster(&place.owner.lineage).map_err(io::Error::other)?;
+        Ok(is_new || ours.iter().any(predates_markers))
+    });
     *backups.missing_target.lock() = owned.as_ref().err().map(ToString::to_string);
     owned?;
 
