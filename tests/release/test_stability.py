@@ -33,6 +33,7 @@ RELEASED = {
     "tests/release/testdata/format-20": "1825eeeeb6e88e8c",
     "tests/release/testdata/format-21": "7c803be7fcdcc983",
     "tests/release/testdata/format-22": "0b30dcc30f6afd12",
+    "tests/release/testdata/format-23": "5d7dcf9d1748b142",
 }
 
 

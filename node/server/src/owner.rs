@@ -4,8 +4,8 @@
 //! store that the cluster has written to: its volume is not mounted, or not shared by the nodes, or
 //! it has been replaced. Unrelated clusters can share a store, since each looks only at its lineage.
 //!
-//! A restored cluster keeps the lineage, and gets a later epoch when it is promoted. It then
-//! replaces the marker, which fences the original.
+//! A restored cluster keeps the lineage, and gets a later epoch when it is promoted; a recovered
+//! one at once. It then replaces the marker, which fences the original.
 
 use std::{
     io::{self, ErrorKind},
@@ -69,7 +69,7 @@ impl Place {
         let epochs = self.epochs(may_adopt)?;
         if epochs.iter().any(|epoch| *epoch > own) {
             return Err(io::Error::other(format!(
-                "{} belongs to a cluster that was restored from this one and promoted; stop this cluster",
+                "{} belongs to a cluster that has replaced this one, by a restore or a recovery; stop this cluster",
                 self.location
             )));
         }

@@ -19,7 +19,7 @@ class Store(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def serve(self):
-        if "/eu-west-1/" not in self.headers["Authorization"]:
+        if "eu-west-1" not in self.headers["Authorization"]:
             return self.reply("", status=301)
 
         self.server.requests.append((self.command, self.path))

@@ -33,16 +33,14 @@ pub(super) async fn delete_stored(
     namespace: &Namespace,
     mut rows: Vec<Row>,
 ) -> Result<Vec<Row>, Reject> {
-    let ownership = archives.context.cluster.borrow().ownership.clone();
     for dataset in Dataset::ALL.into_iter().filter(|it| namespace.archival_uri(*it).is_some()) {
         // The way out of a store that is gone for good. Nothing is served from it any more.
         if !namespace.archives(dataset) && archives.locate(namespace, dataset).is_err() {
             continue;
         }
 
-        let epoch = ownership.epoch;
         let removed = remove(archives, namespace, dataset, move |location| {
-            let remove = |rows: &[Row]| unless_damaged(remove_rows(location, dataset, rows, epoch));
+            let remove = |rows: &[Row]| unless_damaged(remove_rows(location, dataset, rows));
             if remove(&rows)? {
                 return Ok(rows);
             }
@@ -56,15 +54,19 @@ pub(super) async fn delete_stored(
     Ok(rows)
 }
 
-/// A run that began before the promotion at `epoch` may also have closed in the original cluster.
-fn remove_rows(location: &Location, dataset: Dataset, rows: &[Row], epoch: Time) -> io::Result<()> {
+/// The archive may also have another close of a run, from before a restore or an import.
+fn remove_rows(location: &Location, dataset: Dataset, rows: &[Row]) -> io::Result<()> {
     let mut removal = Removal::new(&location.files, dataset);
+    let mut rows = Vec::from_iter(rows);
+    rows.iter().for_each(|row| removal.add(row));
+    if dataset == Dataset::Visibility {
+        // The lookup of a workflow's first run covers its later ones.
+        rows.sort_by_key(|&row| (&row.workflow_id, row.start_time));
+        rows.dedup_by(|row, earlier| row.workflow_id == earlier.workflow_id);
+    }
     for row in rows {
-        removal.add(row);
-        if Time(row.start_time) <= epoch {
-            let closed = Time(row.start_time)..=Time::NEVER;
-            removal.look_up((&row.workflow_id, &row.run_id), closed, None)?;
-        }
+        let closed = Time(row.start_time)..=Time::NEVER;
+        removal.look_up((&row.workflow_id, &row.run_id), closed, None)?;
     }
     removal.finish()
 }

@@ -142,10 +142,11 @@ impl IndexFile {
 
         // One page is read in any case, since only that shows that `firsts` is right.
         let mut found = Vec::new();
-        for page in begin_before.saturating_sub(1)..begin_within.max(1) {
-            let first = page as u64 * self.page_entries;
+        let pages = (0..).zip(firsts).take(begin_within.max(1));
+        for (page, first_entry) in pages.skip(begin_before.saturating_sub(1)) {
+            let first = page * self.page_entries;
             let slots = first..self.entries.min(first + self.page_entries);
-            let entries = self.read_from(files, firsts[page], slots)?;
+            let entries = self.read_from(files, first_entry, slots)?;
             found.extend(entries.into_iter().filter(|entry| keys.contains(&entry.key)));
             if cut(&mut found, limit) {
                 break;

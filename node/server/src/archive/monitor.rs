@@ -52,7 +52,7 @@ pub(crate) async fn monitor(archives: Arc<Archives>, checks: HealthChecks) {
         for ((uri, _), now) in due.iter().zip(join_all(checks).await) {
             let before = checked.remove(**uri).and_then(|it| it.error);
             if let Some(error) = now.error.as_ref().filter(|_| now.error != before) {
-                tracing::error!(uri, "the archive is missing, so its runs do not expire: {error}");
+                tracing::error!(uri, "the archive is unusable, so its runs do not expire: {error}");
             }
             checked.insert((**uri).to_owned(), now);
         }
@@ -98,7 +98,8 @@ async fn check(archives: &Archives, users: &[(&Namespace, Dataset)]) -> Checked 
                 break;
             }
         }
-        owned
+        owned?;
+        users.iter().try_for_each(|(namespace, _)| archives.check_consent(&namespace.name))
     };
     let silent = |_| Err(Reject::Unavailable("the archive does not respond".into()));
     let error = timeout(CHECK_TIMEOUT, own).await.unwrap_or_else(silent).err();

@@ -249,7 +249,7 @@ impl Opened {
         let clock = Clock::default();
         let mut records =
             cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
-        records.push(cluster::inherit_ownership(&old, former_id, backup));
+        records.push(cluster::inherit_ownership(&old, former_id, backup, clock.time()));
         // The ids of all other `peers` are retired below, so the cluster must not assign those that
         // it never had.
         for peer in config

@@ -67,7 +67,9 @@ impl Batch<RunChanges> {
             None => (base_id, request),
         };
 
-        let Some(base_run) = workflow.runs.get(&base_id) else {
+        // A deleted run may still wait for its messages or for the archive.
+        let base_run = workflow.runs.get(&base_id);
+        let Some(base_run) = base_run.filter(|run| !run.execution.is_deletion_requested) else {
             return Err(Reject::execution_not_found());
         };
         let base_state = base_run.execution.clone();

@@ -149,6 +149,14 @@ fn a_deleted_run_stays_until_the_archive_no_longer_has_it() {
 }
 
 #[test]
+fn a_deleted_run_cannot_be_reset() {
+    let mut scenario = scenario(BOTH);
+    Arc::make_mut(&mut scenario.tables.limits).has_archive = true;
+    scenario.steps("start w; take w; finish w timer=t,1h; delete w; reset w 4");
+    assert_eq!(stored(&scenario), ["w"], "there is no second run");
+}
+
+#[test]
 fn an_archived_run_does_not_expire_while_the_store_is_missing() {
     let mut scenario = scenario(BOTH);
     scenario.steps("start w; terminate w");
