@@ -11,7 +11,7 @@
 //! The [`archiver`] writes the runs of a namespace in batches. Each [`batch`] adds [`object`]s with
 //! [`line`](mod@line)s of JSON, and then entries to an [`index`], and reads both back. Only then are
 //! its runs allowed to expire. It writes only while the store has the cluster's
-//! [marker](crate::owner), for which a [`monitor`] on every node looks too.
+//! [marker](crate::owner), for which a [`monitor()`] on every node looks too.
 //!
 //! The nodes keep nothing about the contents of the archive, so a cluster that is restored from a
 //! backup still has all of it. A batch that is repeated finds its earlier lines by their close
