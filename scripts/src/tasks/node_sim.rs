@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::{tally::Tally, tools, workspace::Workspace};
 
 const PROGRAM: &str = "everlog-node-sim";
-/// The plans that have failed, and simulate too much time for the gate's unoptimized build.
+/// The plans that have failed, and simulate too much time for an unoptimized build.
 const LONG_REGRESSIONS: &str = "tests/node-sim/regressions/long";
 /// The number of seeds that are new for each version of the sources.
 const FRESH_SEEDS: u64 = 1_000;
