@@ -47,7 +47,8 @@ struct Clients {
 impl HttpService for Clients {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let signature = request.headers().get(AUTHORIZATION).cloned();
-        let response = if request.body().is_empty() {
+        // `is_empty` of object_store 0.14.3 is inverted for the body of an upload.
+        let response = if request.body().content_length() == 0 {
             self.downloads.execute(request).await?
         } else {
             let limit = upload_timeout(&request);
