@@ -176,7 +176,9 @@ class Caller:
         with contextlib.closing(connection):
             connection.request(verb, path, None, self.headers | dict(headers))
             answer = connection.getresponse()
-            return answer.status, answer.read()
+            # The stream of an enabled event log has no end.
+            is_endless = answer.status == 200 and path.endswith("/events/stream")
+            return answer.status, b"" if is_endless else answer.read()
 
     def start(self, name, **fields):
         fields |= {"workflow_type": {"name": "Order"}, "task_queue": {"name": name}}
