@@ -23,9 +23,13 @@ class Store(http.server.BaseHTTPRequestHandler):
             return self.reply("", status=301)
 
         self.server.requests.append((self.command, self.path))
-        if "partNumber=1&" in self.path or (self.command == "POST" and "uploadId" in self.path):
-            time.sleep(SLOW_SECONDS)
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        # The first part arrives slowly, but steadily. The completion is silent.
+        is_slow = "partNumber=1&" in self.path or (self.command == "POST" and "uploadId" in self.path)
+        left = int(self.headers.get("Content-Length", 0))
+        for seconds in range(SLOW_SECONDS if is_slow else 0, 0, -1):
+            time.sleep(1)
+            left -= len(self.rfile.read(left // seconds))
+        self.rfile.read(left)
         return self.reply('<Result><UploadId>1</UploadId><ETag>"1"</ETag></Result>')
 
     do_GET = do_PUT = do_POST = do_DELETE = serve
