@@ -105,6 +105,22 @@ fn entries_of_earlier_formats() {
     }
 }
 
+/// The files as they were before format 23 added variants to them.
+#[test]
+fn samples_of_format_22() {
+    use everlog_state::{testing::read_golden, workflow::draft::DraftCommand};
+
+    let counts = [
+        read_golden(path!("format-22/cluster-records-1.bin"), decode_records).len(),
+        read_golden(path!("format-22/draft-command-1.bin"), DraftCommand::decode).len(),
+        read_golden(path!("format-22/entry-1.bin"), Entry::decode).len(),
+        read_golden(path!("format-22/event-log-command-1.bin"), event_log::EventLogCommand::decode)
+            .len(),
+        read_golden(path!("format-22/execution-1.bin"), Execution::decode).len(),
+    ];
+    assert!(!counts.contains(&0), "{counts:?}");
+}
+
 #[test]
 fn states_of_runs() {
     let make = |sampler: &mut Sampler| Execution {
