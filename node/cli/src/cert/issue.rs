@@ -59,6 +59,12 @@ pub(crate) fn issue(
     fs::create_dir_all(dir)?;
     let [certificate, key] = files(dir, AUTHORITY);
     if !certificate.exists() {
+        ensure!(
+            !key.exists(),
+            "{} is missing; put it back, or remove {} to create another authority",
+            certificate.display(),
+            key.display()
+        );
         let mut authority = parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?;
         let key = KeyPair::generate()?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -154,6 +160,20 @@ mod tests {
             let hosts = hosts_of(&dir.path().join("node.pem"))?;
             assert_eq!(hosts, ["db.example", "10.0.0.1", "::1", "node", PEER_NAME]);
         }
+        Ok(())
+    }
+
+    #[test]
+    fn the_key_of_an_authority_is_never_replaced() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        issue(dir.path(), Holder::Client, "first", Vec::new(), 1)?;
+        let [certificate, key] = files(dir.path(), AUTHORITY);
+        let before = fs::read(&key)?;
+        fs::remove_file(certificate)?;
+
+        let error = issue(dir.path(), Holder::Client, "second", Vec::new(), 1).unwrap_err();
+        assert!(error.to_string().contains("ca.pem is missing"), "{error}");
+        assert_eq!(fs::read(&key)?, before);
         Ok(())
     }
 
