@@ -4,6 +4,8 @@ A case sends its call, and sends it again at once and after each of some other c
 run, the start of the next one. Every retry must succeed, name the same run, and change nothing.
 """
 
+import uuid
+
 import pytest
 from differential import operations, standalone
 from differential.case import Case
@@ -110,14 +112,14 @@ def test_reset_workflow_execution(t):
     check(t, lambda: reset("of a named run", run_id), workflow, lambda _: reset("third", run_id), terminate, begin)
 
 
-def served_once(t, send):
+def served_once(t, send, update_id="u"):
     """A call of an update that a worker completes the first time only, so that a second update would time out."""
     calls = []
 
     def call():
         calls.append(send())
         if len(calls) == 1:
-            finish(t, t.poll())
+            finish(t, t.poll(), update_id)
         return calls[-1].join()
 
     return call
@@ -127,6 +129,12 @@ def test_update_workflow_execution(t):
     begin(t)
     request = {"meta": {"update_id": "u"}, "input": {"name": "change"}, **ID}
     check(t, served_once(t, lambda: t.update(request=request)), workflow, next_run, terminate, begin)
+
+
+def test_update_with_a_generated_id_and_no_request_id(t):
+    begin(t)
+    update_id = str(uuid.uuid4())
+    check(t, served_once(t, lambda: t.update(update_id), update_id), workflow, next_run, next_run)
 
 
 def test_execute_multi_operation(t):

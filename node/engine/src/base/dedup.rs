@@ -16,6 +16,12 @@ pub const RUNS_CHECKED_MAX: usize = 16;
 /// The clock skew between nodes that deduplication tolerates.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
+/// Whether an id has the shape of a UUID, and so was made to be used once.
+pub fn is_uuid(id: &str) -> bool {
+    id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && id.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}
+
 /// The time in a request id of Everlog's Rust SDK; see [`TIMED_ID_TAG`].
 pub fn creation_time(request_id: &str) -> Option<Time> {
     let mut groups = request_id.split('-');

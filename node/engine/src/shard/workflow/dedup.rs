@@ -9,7 +9,9 @@
 
 use std::sync::Arc;
 
-use everlog_proto::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
+use everlog_proto::api::{
+    enums::v1::WorkflowExecutionStatus, workflowservice::v1::UpdateWorkflowExecutionRequest,
+};
 use everlog_state::{base::reject::Reject, workflow::execution::Execution};
 use everlog_types::{
     mutant::{self, Mutant},
@@ -18,7 +20,7 @@ use everlog_types::{
 
 use super::{super::StateReader, Workflow, prefetch::HOPS_MAX};
 use crate::{
-    base::dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time},
+    base::dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time, is_uuid},
     workflow::{
         decide::{repeated_command, reset, signal, start, update},
         message::{Body, Message},
@@ -138,8 +140,21 @@ fn repeated_update(
     now: Time,
     reader: &dyn StateReader,
 ) -> Option<UpdateReply> {
-    let body = request.request.as_ref().filter(|body| !body.request_id.is_empty())?;
+    let body = request.request.as_ref()?;
+    let update_id = &body.meta.as_ref()?.update_id;
     let current = loaded(workflow, workflow.current.as_deref()?)?;
+    if body.request_id.is_empty() {
+        // The official SDKs send only an update id, by default a UUID. A program that chooses
+        // other ids, such as a counter, may use them again in each run.
+        if !is_uuid(update_id) {
+            return None;
+        }
+        let completer = reachable_runs(workflow, current.run_id(), update_id, now, reader)
+            .take_while(|run| run.status() == WorkflowExecutionStatus::ContinuedAsNew)
+            .find(|run| run.updates.completed.contains_key(update_id))?;
+        return update::completed(&*whole(workflow, &completer, reader)?, request);
+    }
+
     let runs = || {
         let earlier = reachable_runs(workflow, current.run_id(), &body.request_id, now, reader);
         std::iter::once(current.clone()).chain(earlier)
@@ -153,7 +168,6 @@ fn repeated_update(
     }
 
     // It may have had some of its effect. Only a reset carries it into a later run.
-    let update_id = &body.meta.as_ref()?.update_id;
     let latest = runs().take(later_runs + 1).filter_map(|run| whole(workflow, &run, reader)).find(
         |run| {
             let updates = &run.updates;

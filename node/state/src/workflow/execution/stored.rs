@@ -30,6 +30,7 @@ const ORIGIN_TAG: u8 = b'O';
 const RESETS_TAG: u8 = b'Z';
 const SIGNAL_IDS_TAG: u8 = b'R';
 const ATTACHED_TAG: u8 = b'r';
+const COMPLETED_UPDATES_TAG: u8 = b'u';
 
 impl StoredState for Execution {
     fn fields(visitor: &mut impl Visitor<Self>) {
@@ -51,7 +52,7 @@ impl StoredState for Execution {
             b'H' => Whole: pauses,
             b'B' => Whole: builds,
             b'U' => Whole: updates.admitted,
-            b'u' => PerItem: updates.completed,
+            COMPLETED_UPDATES_TAG => PerItem: updates.completed,
             b'x' => PerItem: updates.contexts,
             RESETS_TAG => Whole: resets,
             b'N' => Whole: nexus.operations,
@@ -150,8 +151,8 @@ impl Execution {
             + self.nexus.callback_bytes()
     }
 
-    /// Decodes a state row with only those overflow rows that may have a request id. `get` reads a
-    /// row.
+    /// Decodes a state row with only those overflow rows that may have the id of a request or an
+    /// update. `get` reads a row.
     pub fn decode_for_request(
         run: &RunKey,
         row: &[u8],
@@ -163,7 +164,8 @@ impl Execution {
         if overflow::count(row) > 0 {
             wanted.extend([ORIGIN_TAG, RESETS_TAG].map(|tag| overflow::field_key(&key, tag)));
             wanted.extend(
-                [SIGNAL_IDS_TAG, ATTACHED_TAG].map(|tag| overflow::item_key(&key, tag, request_id)),
+                [SIGNAL_IDS_TAG, ATTACHED_TAG, COMPLETED_UPDATES_TAG]
+                    .map(|tag| overflow::item_key(&key, tag, request_id)),
             );
         }
 
