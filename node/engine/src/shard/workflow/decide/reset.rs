@@ -208,6 +208,9 @@ impl Batch<RunChanges> {
             };
             let run =
                 &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
+            if run.is_deletion_requested {
+                break;
+            }
             let mut events =
                 prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader)?;
             events.extend(self.added_events(run.key()));

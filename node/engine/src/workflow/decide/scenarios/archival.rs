@@ -157,6 +157,20 @@ fn a_deleted_run_cannot_be_reset() {
 }
 
 #[test]
+fn a_reset_does_not_copy_the_signals_of_a_deleted_run() {
+    for (deletion, signals) in [("wait 1s", 1), ("delete w", 0)] {
+        let mut scenario = scenario(BOTH);
+        Arc::make_mut(&mut scenario.tables.limits).has_archive = true;
+        scenario.steps("start w; take w; finish w again; wait 2s; signal w secret");
+        scenario.steps(&format!("{deletion}; reset w 4 run=1"));
+
+        let runs = scenario.tables.executions();
+        let new_run = runs.iter().find(|run| run.is_running()).unwrap();
+        assert_eq!(new_run.requests.signal_count, signals, "after {deletion}");
+    }
+}
+
+#[test]
 fn an_archived_run_does_not_expire_while_the_store_is_missing() {
     let mut scenario = scenario(BOTH);
     scenario.steps("start w; terminate w");
