@@ -109,9 +109,11 @@ fn write_all(Options { hosts, balancer, backup, dir, .. }: &Options) -> Result<(
     write(&dir.join("everlog-ca.pem"), &fs::read_to_string(dir.join("ca/api/ca.pem"))?, PUBLIC)?;
     write(&dir.join("alerts.yml"), include_str!("alerts.yml"), PUBLIC)?;
 
+    // It has the token of the metrics.
+    write(&dir.join("prometheus.yml"), &fill(include_str!("prometheus.yml.in"), &values), SECRET)?;
+
     for (name, template) in [
         ("haproxy.cfg", include_str!("haproxy.cfg.in")),
-        ("prometheus.yml", include_str!("prometheus.yml.in")),
         ("operator.env", include_str!("operator.env.in")),
         ("README.txt", include_str!("README.txt.in")),
     ] {

@@ -107,8 +107,11 @@ pub(crate) fn node_configs(
         config.store.ballast_bytes = 0;
         listen(node, &mut config)?;
         // A developer tries out authentication without certificates. The node warns of that.
-        let is_local =
-            [config.api.listen, config.peer.listen].iter().all(|it| it.ip().is_loopback());
+        let ports = [config.api.listen, config.peer.listen].into_iter();
+        let is_local = ports
+            .chain(config.api.http_listen)
+            .chain(config.ui.listen)
+            .all(|it| it.ip().is_loopback());
         config.insecure |=
             is_local && config.requires_authentication() && !config.is_peer_port_protected();
         configs.push(config);
