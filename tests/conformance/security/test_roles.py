@@ -52,7 +52,7 @@ UI_ROUTES = (
 PEER_PROTO = pathlib.Path(__file__).resolve().parents[3] / "proto" / "cluster.proto"
 SIGNATURE_BYTES = 32
 # These codes do not show that a caller was let in.
-FAULTS = ("Internal", "Unavailable")
+FAULTS = ("Internal", "Unavailable", "DeadlineExceeded")
 COLUMNS = ("none", "expired", "wrong key", "audience", "namespace", "too low", "right")
 
 
@@ -67,6 +67,9 @@ def grpc_doors():
     def knock_at_own(path, caller, namespace):
         # The namespace is the first field of each request.
         message = bytes([1 << 3 | 2, len(namespace)]) + namespace.encode()
+        if path.endswith("/UpdateEventLog"):
+            # A retention of zero disables the log, whose stream would have no end.
+            message += bytes([2 << 3 | 2, 0])
         code = caller.code(path, message=message)
         assert code not in FAULTS, f"{path}: {code}"
         return code == DENIED.code

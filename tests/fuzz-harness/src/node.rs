@@ -41,7 +41,8 @@ const CONFIG: &str = r#"
     metrics.listen = "127.0.0.1:0"
     data_dir = "DIRECTORY/data"
     store = { segment_bytes = 8388608, batch_bytes_max = 4194304, ballast_bytes = 0 }
-    auth = { mode = "permissive", jwt = { keys = "DIRECTORY/keys.json", audience = "everlog" } }
+    auth.mode = "permissive"
+    auth.jwt = { keys = "DIRECTORY/keys.json", audience = "everlog", issuer = "i" }
     dynamic."frontend.httpAllowedHosts" = '["*.*.example", "*localhost*"]'
 "#;
 const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"k",
