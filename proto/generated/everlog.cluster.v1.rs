@@ -985,7 +985,7 @@ pub mod change_quarantine_request {
         Add = 1,
         /// The entity continues from its last good state.
         Release = 2,
-        /// The entity is deleted, without notifying its parent or its callers.
+        /// The entity is deleted. FAILED_PRECONDITION means that it is gone, but its callers could not be notified.
         Remove = 3,
     }
     impl Action {
@@ -1312,11 +1312,14 @@ pub struct PrepareImportRequest {
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareImportReply {
     /// False if the namespace has already been cut over from this source.
     #[prost(bool, tag = "1")]
     pub is_standby: bool,
+    /// Those of the EndImportRequest of that cutover.
+    #[prost(map = "fixed64, fixed64", tag = "2")]
+    pub source_digests: ::std::collections::HashMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImportRequest {
@@ -1527,7 +1530,7 @@ pub struct ListImportedReply {
     #[prost(bool, tag = "3")]
     pub is_standby: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndImportRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -1543,6 +1546,9 @@ pub struct EndImportRequest {
     /// The copy was discarded, so the namespace forgets its source. The numbers are ignored.
     #[prost(bool, tag = "6")]
     pub is_discarded: bool,
+    /// What the source's settings, schedules and deployments were when they were copied. The server only stores this.
+    #[prost(map = "fixed64, fixed64", tag = "7")]
+    pub source_digests: ::std::collections::HashMap<u64, u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EraseRequest {}

@@ -1077,6 +1077,7 @@ pub enum Cause {
     Signal = 28,
     ScheduleStarting = 29,
     ScheduleIdle = 30,
+    DeletionPending = 33,
 }
 impl Cause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1118,6 +1119,7 @@ impl Cause {
             Self::Signal => "CAUSE_SIGNAL",
             Self::ScheduleStarting => "CAUSE_SCHEDULE_STARTING",
             Self::ScheduleIdle => "CAUSE_SCHEDULE_IDLE",
+            Self::DeletionPending => "CAUSE_DELETION_PENDING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1156,6 +1158,7 @@ impl Cause {
             "CAUSE_SIGNAL" => Some(Self::Signal),
             "CAUSE_SCHEDULE_STARTING" => Some(Self::ScheduleStarting),
             "CAUSE_SCHEDULE_IDLE" => Some(Self::ScheduleIdle),
+            "CAUSE_DELETION_PENDING" => Some(Self::DeletionPending),
             _ => None,
         }
     }

@@ -29,13 +29,16 @@ RELEASED = {
     "node/engine/golden/format-20": "88f00d8579cf1a2f",
     "node/engine/golden/format-21": "5c0723964bf67dc1",
     "node/engine/golden/format-22": "fd6f66836d90b9f7",
+    "node/engine/golden/format-23": "208b0da050b874e0",
     "node/state/golden/format-20": "d1fa566acf7f3ddb",
     "node/state/golden/format-21": "6589d8b57728dae5",
     "node/state/golden/format-22": "b8ee0559cd4d39fe",
+    "node/state/golden/format-23": "b8d4ea22e88b79b3",
     "tests/release/testdata/format-20": "1825eeeeb6e88e8c",
     "tests/release/testdata/format-21": "7c803be7fcdcc983",
     "tests/release/testdata/format-22": "0b30dcc30f6afd12",
     "tests/release/testdata/format-23": "5d7dcf9d1748b142",
+    "tests/release/testdata/format-24": "66b73bb0a89dc694",
 }
 
 

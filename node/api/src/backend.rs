@@ -176,6 +176,10 @@ pub trait LocalNode: Send + Sync {
     /// Queues an audit record for a call that reached no shard, such as a denied one.
     fn audit(&self, _act: AuditEvent) {}
 
+    /// Waits until the queued audit records are stored, unless that is overdue or too many calls
+    /// wait for it.
+    async fn audit_stored(&self) {}
+
     /// The queue in which the calls of this node wait, together with its own work.
     fn admission_queue(&self) -> AdmissionQueue;
 

@@ -97,7 +97,8 @@ impl Shared {
             headers,
             remote,
         )
-        .await?;
+        .await;
+        let caller = self.recorded(caller).await?;
 
         // A stream is authenticated again for each page.
         if remote.call_permits.tenant().is_none() {
@@ -114,6 +115,14 @@ impl Shared {
             }
         }
         Ok(caller)
+    }
+
+    /// Holds back a denial until its audit record is stored.
+    pub async fn recorded<T>(&self, outcome: Result<T, Status>) -> Result<T, Status> {
+        if outcome.as_ref().is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
+            self.backend.node.audit_stored().await;
+        }
+        outcome
     }
 
     /// Returns the tenant of a call, and moves its permits there. That is `namespace`, if the

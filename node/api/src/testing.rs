@@ -160,6 +160,7 @@ pub fn namespace(name: &str, id: &str) -> Namespace {
         wants_archival: [false; 2],
         archival_uris: Default::default(),
         has_wanted_archival: false,
+        was_soft_deleted: false,
         import: None,
         retention: Duration::from_secs(24 * 60 * 60),
     }

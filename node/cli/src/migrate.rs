@@ -5,7 +5,9 @@
 
 mod cutover;
 mod destination;
+mod digests;
 mod dry_run;
+mod families;
 mod late_writes;
 mod left_behind;
 mod settings;
@@ -34,6 +36,7 @@ use serde_json::{Value, json};
 use self::{
     cutover::Cutover,
     destination::{Destination, Outcome},
+    families::Families,
     source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source},
     workers::Queues,
 };
@@ -142,23 +145,29 @@ async fn add_runs(source: &Source, destination: &Destination, output: Output) ->
     let runs = source.list().await?;
     let listed: BTreeSet<String> = runs.iter().map(|run| run.execution.run_id.clone()).collect();
     let queues = RefCell::new(Queues::default());
+    let families = RefCell::new(Families::default());
     let mut counts = for_each_run(source, runs, async |run: Run| {
         queues.borrow_mut().add(&run.description);
-        match destination.import_run(&run, None).await? {
-            Outcome::Changed => Ok("imported"),
-            Outcome::Unchanged => Ok("already imported"),
+        let is_new = match destination.import_run(&run, None).await? {
+            Outcome::Changed => true,
+            Outcome::Unchanged => false,
             Outcome::Busy => bail!("too many requests wait for this workflow"),
             Outcome::Rejected(why) => bail!(why),
-        }
+        };
+        families.borrow_mut().add(&run, is_new, destination);
+        Ok(if is_new { "imported" } else { "already imported" })
     })
     .await;
 
+    for missing in families.into_inner().missing_children(destination).await? {
+        counts.fail(&missing);
+    }
+
     if let Source::Server(client, query) = source {
         for run in finished_runs(client, query, &listed, destination).await? {
-            print_error(&format!(
+            counts.fail(&format!(
                 "{run} has closed at the source, but is open here; delete it here, or its steps run again"
             ));
-            counts.add("failed");
         }
         let workers = queues.into_inner().recent_workers(client).await.unwrap_or_else(|error| {
             print_error(&format!("it is unknown whether workers still poll the source: {error:#}"));
@@ -207,7 +216,7 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
             ..settings::preparation(client, &destination.namespace).await?
         };
         ensure!(
-            destination.prepare(&request).await?,
+            destination.prepare(&request).await?.is_standby,
             "the namespace has already been cut over from this source"
         );
         prepared = Some(request);
@@ -216,6 +225,7 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
 
     let queues = RefCell::new(Queues::default());
     let differences = RefCell::new(Vec::new());
+    let families = RefCell::new(Families::default());
     let mut counts = for_each_run(source, source.list().await?, async |run: Run| {
         queues.borrow_mut().add(&run.description);
         if let Outcome::Rejected(why) =
@@ -224,6 +234,7 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
             bail!(why);
         }
         differences.borrow_mut().extend(dry_run::of_run(&run));
+        families.borrow_mut().add(&run, true, &destination);
         Ok("would move")
     })
     .await;
@@ -235,10 +246,13 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
     }
     if let Some(client) = whole {
         for rejection in dry_run::rejections(client, &destination, output).await? {
-            print_error(&rejection);
-            counts.add("failed");
+            counts.fail(&rejection);
         }
         counts.outcomes.entry("would move").or_default();
+    } else {
+        for missing in families.into_inner().missing_children(&destination).await? {
+            counts.fail(&missing);
+        }
     }
 
     for difference in &differences {
@@ -328,6 +342,11 @@ struct Counts {
 impl Counts {
     fn add(&mut self, outcome: &'static str) {
         *self.outcomes.entry(outcome).or_default() += 1;
+    }
+
+    fn fail(&mut self, why: &str) {
+        print_error(why);
+        self.add("failed");
     }
 
     /// Prints the result. The JSON object gets a field for each of the `possible` outcomes. Fails

@@ -225,6 +225,9 @@ pub enum Request {
     EndImport {
         id: NamespaceId,
         is_discarded: bool,
+        #[serde(rename = "+source_digests", default)]
+        #[serde(skip_serializing_if = "everlog_state::base::codec::is_default")]
+        source_digests: BTreeMap<u64, u64>,
     },
     /// Lets a restored cluster replace its original.
     PromoteCopy,
@@ -352,7 +355,9 @@ fn decide_unchecked(
         Request::PrepareImport { namespace, source, attributes } => {
             import::prepare(cluster, namespace, source, attributes, ctx)
         }
-        Request::EndImport { id, is_discarded } => import::end(cluster, id, *is_discarded),
+        Request::EndImport { id, is_discarded, source_digests } => {
+            import::end(cluster, id, *is_discarded, source_digests)
+        }
         Request::PurgeNamespace { id } => namespace::purge(cluster, id),
         Request::AddSearchAttributes { namespace, attributes } => {
             attributes::add(cluster, namespace, attributes)

@@ -50,6 +50,7 @@ macro_rules! golden {
 
 golden! {
     marks_of_backups: everlog_state::base::backup_mark::BackupMark = "backup-mark-1.bin";
+    marks_of_imports: everlog_state::workflow::import_marks::ImportMark = "import-mark-1.bin";
     commands_for_drafts: everlog_state::workflow::draft::DraftCommand = "draft-command-1.bin";
     audit_records: everlog_state::base::audit::AuditRecord = "audit-record-1.bin";
     heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
@@ -105,20 +106,19 @@ fn entries_of_earlier_formats() {
     }
 }
 
-/// The files as they were before format 23 added variants to them.
+/// The files as they were before a later format extended them.
 #[test]
-fn samples_of_format_22() {
+fn samples_of_earlier_formats() {
     use everlog_state::{testing::read_golden, workflow::draft::DraftCommand};
 
-    let counts = [
-        read_golden(path!("format-22/cluster-records-1.bin"), decode_records).len(),
-        read_golden(path!("format-22/draft-command-1.bin"), DraftCommand::decode).len(),
-        read_golden(path!("format-22/entry-1.bin"), Entry::decode).len(),
-        read_golden(path!("format-22/event-log-command-1.bin"), event_log::EventLogCommand::decode)
-            .len(),
-        read_golden(path!("format-22/execution-1.bin"), Execution::decode).len(),
-    ];
-    assert!(!counts.contains(&0), "{counts:?}");
+    for directory in [path!("format-22"), path!("format-23")] {
+        read_golden(&format!("{directory}/cluster-records-1.bin"), decode_records);
+        read_golden(&format!("{directory}/draft-command-1.bin"), DraftCommand::decode);
+        read_golden(&format!("{directory}/entry-1.bin"), Entry::decode);
+        read_golden(&format!("{directory}/execution-1.bin"), Execution::decode);
+    }
+    read_golden(path!("format-22/event-log-command-1.bin"), event_log::EventLogCommand::decode);
+    read_golden(path!("format-23/quarantine-command-1.bin"), QuarantineCommand::decode);
 }
 
 #[test]

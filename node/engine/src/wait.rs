@@ -31,7 +31,7 @@ use everlog_state::{
     base::codec::Proto,
     semaphore::{Claim, Ticket},
     task::Offer,
-    workflow::execution::{Activity, Child, Execution, Pause},
+    workflow::execution::{Activity, Archival, Child, Execution, Pause},
 };
 use everlog_types::{
     key::{RunKey, WorkflowKey},
@@ -92,11 +92,15 @@ pub struct Events {
     pub to: i64,
 }
 
-/// All that a run waits for, in [`order`]. Empty if it is closed.
+/// All that a run waits for, in [`order`]. A closed run waits only for its deletion from the archive.
 pub fn of_run(state: &StateReply) -> Vec<RunWait> {
     let run = &*state.execution;
     let mut waits = Waits { run, all: Vec::new() };
     if !run.is_running() {
+        if run.archival == Archival::Deleting {
+            let wait = Wait { cause: Cause::DeletionPending.into(), ..Wait::default() };
+            waits.all.push(RunWait { wait: Proto(wait), lookup: None });
+        }
         return waits.all;
     }
 

@@ -16,6 +16,7 @@ pub mod history_limit;
 pub mod history_repair;
 pub mod limit_metrics;
 pub mod orphans;
+pub mod quarantine;
 pub mod rebuild;
 pub mod retention;
 pub mod settings;

@@ -4,8 +4,10 @@
 //! URI/cluster_id=ID/EPOCH
 //! URI/namespace_id=ID/history/day=2027-01-02/FIRST_LAST_BATCH_NONCE.jsonl.gz
 //!                     history-index/PAGE_NONCE_v2.index
+//!                     history-deleted-index/PAGE_NONCE_v2.index
 //!                     visibility/...
 //!                     visibility-index/...
+//!                     visibility-deleted-index/...
 //! ```
 //!
 //! The [`archiver`] writes the runs of a namespace in batches. Each [`batch`] adds [`object`]s with
@@ -15,7 +17,7 @@
 //!
 //! The nodes keep nothing about the contents of the archive, so a cluster that is restored from a
 //! backup still has all of it. A batch that is repeated finds its earlier lines by their close
-//! times. Two archivers that overlap can still write a run twice; the [`read`]ers drop such
+//! times. Two archivers that [overlap](turn) can still write a run twice; the [`read`]ers drop such
 //! duplicates. Only a [`removal`] changes a file.
 
 mod archiver;
@@ -31,16 +33,18 @@ mod removal;
 #[cfg(test)]
 mod scenarios;
 mod stores;
+mod turn;
 mod waiting;
 
 use std::sync::Arc;
 
 use everlog_runtime::drivers::rpc::Handlers;
 
-pub(crate) use self::{archiver::supervise, monitor::monitor, stores::Archives};
+pub(crate) use self::{archiver::supervise, monitor::monitor, stores::Archives, turn::hand_over};
 
 pub(crate) fn register(handlers: &mut Handlers, archives: &Arc<Archives>) {
     waiting::register(handlers, &archives.context);
     archiver::register(handlers, archives);
     deletion::register(handlers, archives);
+    turn::register(handlers, archives);
 }

@@ -158,6 +158,7 @@ impl Operations for ServerOperations {
     fn spawn_tasks(&self, tasks: &mut Supervisor<'static>) -> Result<()> {
         let Node { config, metrics, cluster_health, .. } = &self.node;
         tasks.spawn("archival", archive::supervise(self.archives.clone(), metrics.clone()));
+        tasks.spawn("archival hand-over", archive::hand_over(self.archives.clone()));
         tasks.spawn("archives", archive::monitor(self.archives.clone(), cluster_health.clone()));
         if !config.backup.target.is_empty() {
             let target = Target::new(&config.backup.target, &config.encryption)?;

@@ -114,7 +114,8 @@ fn authorize(
         async move {
             let remote = Remote::of(&head.extensions);
             let caller = shared.authenticate(&name, requirement, &head.headers, &remote).await;
-            match caller.and_then(|caller| caller.check(&shared.backend, requirement, None)) {
+            let checked = caller.and_then(|it| it.check(&shared.backend, requirement, None));
+            match shared.recorded(checked).await {
                 Ok(audited) => {
                     audit::on_behalf(audited, next.run(Request::from_parts(head, body))).await
                 }

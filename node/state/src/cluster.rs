@@ -74,8 +74,8 @@ pub struct Cluster {
     /// Replaced only when it changes.
     pub settings: Arc<StoredSettings>,
     pub ownership: Arc<Ownership>,
-    /// The ids of the soft-deleted and standby namespaces. Not stored; replaced only when it
-    /// changes.
+    /// The ids of the [suspended](Namespace::is_suspended) namespaces. Not stored; replaced only
+    /// when it changes.
     pub suspended: Arc<BTreeSet<NamespaceId>>,
     /// Indexes from name to id. Not stored.
     names: Shared<BTreeMap<String, NamespaceId>>,
@@ -231,6 +231,9 @@ impl Cluster {
             self.usage.remove(Some(&*namespace));
         }
         self.purges.remove(id);
+        if self.suspended.contains(id) {
+            Arc::make_mut(&mut self.suspended).remove(id);
+        }
 
         let queues: Vec<TaskQueueId> = self.task_queues_of(id).map(TaskQueueSettings::id).collect();
         for queue in &queues {

@@ -7,6 +7,7 @@ mod clock_rollback;
 pub mod draft;
 pub mod execution;
 pub mod history_rows;
+pub mod import_marks;
 pub mod message_key;
 pub mod pending;
 pub mod record;

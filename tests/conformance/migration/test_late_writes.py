@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import re
 
 import pytest
 from harness import servers, wire
@@ -31,6 +32,12 @@ class Source:
         before = self.call("CountWorkflowExecutions").count
         self.call("StartWorkflowExecution", workflow_id=name, workflow_type={"name": "Order"}, **QUEUE, **fields)
         until(lambda: self.call("CountWorkflowExecutions").count, before + 1, "the source's list")
+
+    def schedule(self, name):
+        workflow = {"workflow_id": name, "workflow_type": {"name": "Report"}, **QUEUE}
+        schedule = {"action": {"start_workflow": workflow}, "state": {"paused": True}}
+        self.call("CreateSchedule", schedule_id=name, request_id=name, schedule=schedule)
+        until(lambda: name in [it.schedule_id for it in self.call("ListSchedules").schedules], True, "the list")
 
     def move(self, *flags, code=0):
         return self.cluster.everlog("import", "--address", self.connection.addresses[0], *flags, code=code)
@@ -117,17 +124,64 @@ def test_a_run_that_was_imported_late_is_named(source, cluster):
 
 
 def test_a_schedule_that_was_created_late_is_named(source):
-    def create(name):
-        workflow = {"workflow_id": name, "workflow_type": {"name": "Report"}, **QUEUE}
-        schedule = {"action": {"start_workflow": workflow}, "state": {"paused": True}}
-        source.call("CreateSchedule", schedule_id=name, request_id=name, schedule=schedule)
-        until(lambda: name in [it.schedule_id for it in source.call("ListSchedules").schedules], True, "the list")
-
-    create("early")
+    source.schedule("early")
     source.move("--cutover", "--ignore-pollers")
-    create("late")
+    source.schedule("late")
     output = source.move("--verify", code=1)
     assert 'schedule "late": it is only at the source' in output and '"early"' not in output
+
+
+def test_changes_of_schedules_deployments_and_settings_are_named_only_at_the_source(source, cluster):
+    def deploy(server, build):
+        version = {"deployment_name": "billing", "build_id": build, "allow_no_pollers": True, "identity": "test"}
+        server.call("SetWorkerDeploymentCurrentVersion", **version)
+
+    def change(server, schedule, deleted):
+        server.call("PatchSchedule", schedule_id=schedule, request_id="unpause", patch={"unpause": "go"})
+        server.call("DeleteSchedule", schedule_id=deleted)
+        server.call("UpdateNamespace", config={"workflow_execution_retention_ttl": {"seconds": 9 * 86_400}})
+        deploy(server, "v2")
+
+    for name in "changed-here", "deleted-here", "changed", "deleted":
+        source.schedule(name)
+    deploy(source, "v1")
+    until(lambda: len(source.call("ListWorkerDeployments").worker_deployments), 1, "the list")
+    source.move("--cutover", "--ignore-pollers")
+
+    change(cluster.nodes[0], "changed-here", "deleted-here")
+    assert "no later write" in source.move("--verify")
+
+    change(source, "changed", "deleted")
+    output = source.move("--verify", code=1)
+    assert re.findall(r"everlog: (.*): it was (\w+) at the source", output) == [
+        ('deployment "billing"', "changed"),
+        ('schedule "changed"', "changed"),
+        ('schedule "deleted"', "deleted"),
+        ("the namespace (retention, archival or bad binaries)", "changed"),
+    ]
+
+
+def test_a_parent_without_its_child_fails_a_selective_import(source):
+    child = {"workflow_id": "parcel", "workflow_type": {"name": "Ship"}, "task_queue": {"name": "parcels"}}
+    start = {
+        "command_type": "COMMAND_TYPE_START_CHILD_WORKFLOW_EXECUTION",
+        "start_child_workflow_execution_command_attributes": child,
+    }
+
+    def has_started():
+        pending = source.call("DescribeWorkflowExecution", execution={"workflow_id": "order"}).pending_children
+        return any(it.run_id for it in pending)
+
+    source.start("order")
+    task = source.call("PollWorkflowTaskQueue", **QUEUE)
+    source.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=[start])
+    until(has_started, True, "the child")
+    until(lambda: source.call("CountWorkflowExecutions").count, 2, "the source's list")
+
+    for flags in ["--dry-run"], [], []:
+        assert 'waits for its child "parcel"' in source.move("--workflow-id", "order", *flags, code=1)
+    source.move("--workflow-id", "parcel")
+    assert "1 already imported" in source.move("--workflow-id", "order")
 
 
 def test_what_is_not_copied_must_be_accepted_by_kind(source):

@@ -381,7 +381,8 @@ async fn dispatch(
     let run = async {
         shared.wait_for_settings().await?;
         shared.backend.wait_for_time().await?;
-        let response = (method.run)(call)?.await?;
+        let outcome = (method.run)(call)?.await;
+        let response = shared.recorded(outcome).await?;
         if is_read && response.len() > INCLUDED_BYTES {
             shared.admission.calls.check_unread(&tenant)?;
         }

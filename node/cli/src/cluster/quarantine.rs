@@ -25,7 +25,7 @@ enum Command {
     Add(Entity),
     /// Resume an entity from its last good state. It can then be terminated or deleted as usual.
     Release(Entity),
-    /// Delete a quarantined entity and all its data, without notifying its parent or its callers.
+    /// Delete a quarantined entity and all its data. A workflow's callers see it as terminated.
     Remove(Entity),
 }
 

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use everlog_proto::cluster::PrepareImportRequest;
+use everlog_proto::cluster::{EndImportRequest, PrepareImportRequest};
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
     destination::Destination,
+    digests,
     late_writes::{self, Check},
     left_behind::{self, Kind},
     settings,
@@ -63,20 +64,22 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<()> {
     let namespace = &destination.namespace;
-    let check = Check {
+    let mut check = Check {
         accepts_activities: options.accept_started_activities,
         leaves: options.leave_behind.clone(),
         ..Check::default()
     };
     let preparation = settings::preparation(source, namespace).await?;
     let preparation = PrepareImportRequest { dry_run: options.verify, ..preparation };
-    if !destination.prepare(&preparation).await? {
+    let prepared = destination.prepare(&preparation).await?;
+    if !prepared.is_standby {
         let text = format!(
             "namespace {namespace} is active: it has already been cut over from this source"
         );
         ensure!(options.is_wanted || options.verify, "{text}");
 
         // An earlier command may have been killed before its own check.
+        check.digests = prepared.source_digests;
         late_writes::check(source, destination, check).await?;
         output.result(json!({ "state": "active" }), format!("{text}, which has no later write"));
         return Ok(());
@@ -108,7 +111,10 @@ pub(super) async fn run(
     let is_complete = pass.rejected.is_empty() || options.skip_rejected;
     let is_active = options.is_wanted && is_complete && leaves_nothing.is_ok();
     if is_active {
-        destination.end(standby.contents()).await?;
+        check.digests = standby.digests()?;
+        check.digests.extend(digests::of_settings(&preparation)?.map(|it| (it.key, it.digest)));
+        let source_digests = check.digests.clone();
+        destination.end(EndImportRequest { source_digests, ..standby.contents() }).await?;
     }
     report(&standby, &pass, history_bytes, namespace, is_active.then(|| began.elapsed()), output);
 

@@ -6,7 +6,7 @@ use std::{cell::RefCell, time::Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 use everlog_proto::cluster::{
     EndImportRequest, ImportRequest, ImportedEntity, ImportedRun, ListImportedRequest,
-    ListMetadataRequest, PrepareImportRequest, SourceRevision, import_reply,
+    ListMetadataRequest, PrepareImportReply, PrepareImportRequest, SourceRevision, import_reply,
     import_request::Change, imported_entity::Kind, operator_client::OperatorClient,
 };
 use prost::Message as _;
@@ -53,6 +53,11 @@ impl Destination {
         Destination { dry_run: Some(prepared), ..self }
     }
 
+    /// Whether an imported event that has this name of a namespace means the destination.
+    pub(super) fn is_named(&self, namespace: &str) -> bool {
+        ["", self.source_namespace.as_str(), self.namespace.as_str()].contains(&namespace)
+    }
+
     pub(super) async fn check_namespace(&self) -> Result<()> {
         let request = ListMetadataRequest { namespace: self.namespace.clone() };
         let listed = self.call(async |mut node| node.list_metadata(request.clone()).await).await?;
@@ -65,10 +70,12 @@ impl Destination {
         Ok(())
     }
 
-    /// Returns false if the namespace has already been cut over.
-    pub(super) async fn prepare(&self, request: &PrepareImportRequest) -> Result<bool> {
+    pub(super) async fn prepare(
+        &self,
+        request: &PrepareImportRequest,
+    ) -> Result<PrepareImportReply> {
         let reply = self.call(async |mut node| node.prepare_import(request.clone()).await).await?;
-        Ok(reply.map_err(to_anyhow)?.is_standby)
+        reply.map_err(to_anyhow)
     }
 
     /// Imports a run: with a revision into a standby namespace, and without one into an active

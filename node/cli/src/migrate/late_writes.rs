@@ -2,11 +2,11 @@
 //!
 //! No pass can see a write that follows it, and a quiet source proves nothing. So after the
 //! activation, which ends the downtime, every run that was open is compared with the revision at
-//! which it was copied.
+//! which it was copied, and the settings, schedules and deployments with their [`digests`].
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
 };
 
 use anyhow::{Context as _, Result, bail};
@@ -24,7 +24,7 @@ use everlog_types::time::Time;
 
 use super::{
     destination::{Destination, Outcome},
-    left_behind, settings,
+    digests, left_behind, settings,
     source::{self, Described, Listed},
     standby::{RunIds, for_each},
     workers::Queues,
@@ -39,6 +39,8 @@ const SERVER_IDENTITIES: [&str; 2] = ["history-service", "temporal-scheduler"];
 const IMPORTED_LATE: &str =
     "it was imported after the cutover, and lacks whatever has happened at the source since";
 
+const CHANGED: &str = "it was changed at the source after it was copied";
+
 #[derive(Default)]
 pub(super) struct Check {
     pub accepts_activities: bool,
@@ -51,6 +53,8 @@ pub(super) struct Check {
     pub rejected: BTreeSet<String>,
     /// The other things that were left there on purpose.
     pub leaves: Vec<left_behind::Kind>,
+    /// Those of the cutover. Empty if an earlier build has made it.
+    pub digests: HashMap<u64, u64>,
 }
 
 /// Prints all that the source has and this cluster lacks, and fails if there is anything.
@@ -59,6 +63,7 @@ pub(super) async fn check(source: &Client, destination: &Destination, check: Che
     let compare = async {
         let (mut found, queues) = find(source, destination, &check).await?;
         found.extend(late_entities(source, destination, &check).await?);
+        found.extend(late_settings(source, namespace, &check).await?);
         anyhow::Ok((found, left_behind::find(source, &queues).await?))
     };
     let (found, left) = compare.await.with_context(|| {
@@ -74,7 +79,7 @@ pub(super) async fn check(source: &Client, destination: &Destination, check: Che
     }
     bail!(
         "namespace {namespace} is active, but lacks what is listed above. Stop whatever still uses the source. \
-         Then read each run there with `temporal workflow show`, and repeat its late calls on this cluster. \
+         Then read each item there, a run with `temporal workflow show`, and repeat its late calls on this cluster. \
          --verify compares them again, and also lists the writes that you have repeated"
     )
 }
@@ -133,31 +138,50 @@ async fn find(
     Ok((found.into_inner(), queues.into_inner()))
 }
 
-/// Describes the schedules and deployments that only the source has.
+/// Describes the schedules and deployments that were created, changed or deleted at the source.
 async fn late_entities(
     source: &Client,
     destination: &Destination,
     check: &Check,
 ) -> Result<Vec<String>> {
-    let mut missing = Vec::new();
-    let own = ids_here(destination, Kind::Schedule).await?;
-    for id in settings::schedule_ids(source).await? {
-        // A list may still have one that has been deleted.
-        if !own.contains(&id) && settings::describe_schedule(source, &id).await?.is_some() {
-            missing.push(format!("schedule {id:?}"));
-        }
-    }
+    let kinds = [
+        (Kind::Schedule, "schedule", settings::schedule_ids(source).await?),
+        (Kind::Deployment, "deployment", settings::deployment_names(source).await?),
+    ];
 
-    let own = ids_here(destination, Kind::Deployment).await?;
-    for name in settings::deployment_names(source).await? {
-        if !own.contains(&name) && settings::read_deployment(source, &name).await?.is_some() {
-            missing.push(format!("deployment {name:?}"));
-        }
-    }
+    let found = RefCell::new(Vec::new());
+    for (kind, noun, listed) in kinds {
+        let own = ids_here(destination, kind).await?;
+        let ids: BTreeSet<String> = own.iter().cloned().chain(listed).collect();
+        for_each(ids, async |id: String| {
+            let entity = format!("{noun} {id:?}");
+            let copied = check.digests.get(&digests::key(kind, &id));
+            let is_here = own.contains(&id);
+            if copied.is_none() && (is_here || check.rejected.contains(&entity)) {
+                return Ok(());
+            }
 
-    missing.retain(|entity| !check.rejected.contains(entity));
-    let why = "it is only at the source: it was created late, was rejected, or was deleted here";
-    Ok(missing.iter().map(|entity| format!("{entity}: {why}")).collect())
+            // A list may still have one that has been deleted.
+            let at_source = digests::read(source, kind, &id).await?;
+            let why = match copied {
+                _ if at_source.is_empty() => is_here.then_some("it was deleted at the source"),
+                None => Some("it is only at the source: it was created late, or was rejected"),
+                Some(copied) => (!at_source.contains(copied)).then_some(CHANGED),
+            };
+            found.borrow_mut().extend(why.map(|why| format!("{entity}: {why}")));
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(found.into_inner())
+}
+
+/// Describes the settings of the namespace that were changed at the source.
+async fn late_settings(source: &Client, namespace: &str, check: &Check) -> Result<Vec<String>> {
+    let all = digests::of_settings(&settings::preparation(source, namespace).await?)?;
+    let changed =
+        all.iter().filter(|it| check.digests.get(&it.key).is_some_and(|was| *was != it.digest));
+    Ok(changed.map(|it| format!("the namespace ({}): {CHANGED}", it.name)).collect())
 }
 
 async fn ids_here(destination: &Destination, kind: Kind) -> Result<BTreeSet<String>> {

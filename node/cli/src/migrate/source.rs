@@ -58,11 +58,14 @@ pub(super) struct Selection {
 impl Selection {
     /// The selection as a query. Empty for all runs.
     pub(super) fn query(&self) -> String {
-        let of_id = |id: &String| {
-            format!("WorkflowId = '{}'", id.replace('\\', "\\\\").replace('\'', "''"))
-        };
+        let of_id = |id: &String| format!("WorkflowId = {}", quoted(id));
         self.workflow_id.as_ref().map(of_id).or(self.query.clone()).unwrap_or_default()
     }
+}
+
+/// A text as a literal of a query.
+pub(super) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 pub(super) enum Source {

@@ -7,7 +7,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::{Duration, SystemTime},
 };
 
@@ -28,7 +28,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{
     destination::{Destination, Outcome},
-    settings,
+    digests, settings,
     source::{self, Described, Run, close_time, successor},
     workers::Queues,
 };
@@ -170,6 +170,20 @@ impl<'a> Standby<'a> {
             deployments: self.deployments.borrow().len() as u64,
             ..Default::default()
         }
+    }
+
+    /// The digests of the schedules and deployments. A pass has read each of them.
+    pub(super) fn digests(&self) -> Result<HashMap<u64, u64>> {
+        let mut all = HashMap::new();
+        for (id, copied) in self.schedules.borrow().iter() {
+            let key = digests::key(Kind::Schedule, id);
+            all.extend(copied.as_ref().map(|it| (key, digests::of_schedule(it))));
+        }
+        for copied in self.deployments.borrow().values().flatten() {
+            let key = digests::key(Kind::Deployment, &copied.name);
+            all.insert(key, digests::of_deployment(copied)?);
+        }
+        Ok(all)
     }
 
     /// Returns the size of the copied histories.

@@ -84,7 +84,11 @@ pub(super) fn prepare(
         apply_all(&mut after, added);
     }
 
-    let import = Some(NamespaceImport { source_id: info.id, is_standby: true });
+    let import = Some(NamespaceImport {
+        source_id: info.id,
+        is_standby: true,
+        source_digests: BTreeMap::new(),
+    });
     Ok(put_namespace(Namespace { import, ..(**after.namespace(name)?).clone() }))
 }
 
@@ -125,12 +129,17 @@ pub(super) fn end(
     cluster: &Cluster,
     id: &NamespaceId,
     is_discarded: bool,
+    source_digests: &BTreeMap<u64, u64>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let mut namespace = (**cluster.namespace_by_id(id)?).clone();
     let Some(import) = namespace.import.take().filter(|import| import.is_standby) else {
         return Ok((Vec::new(), Reply::Done));
     };
 
-    namespace.import = (!is_discarded).then_some(NamespaceImport { is_standby: false, ..import });
+    namespace.import = (!is_discarded).then(|| NamespaceImport {
+        is_standby: false,
+        source_digests: source_digests.clone(),
+        ..import
+    });
     Ok(put_namespace(namespace))
 }

@@ -72,6 +72,7 @@ pub(super) fn register(
         wants_archival: [false; 2],
         archival_uris: Default::default(),
         has_wanted_archival: false,
+        was_soft_deleted: false,
     };
     set_archival(
         &mut namespace,
@@ -252,6 +253,7 @@ pub(super) fn delete(
         cluster.namespace(&name).is_err().then_some(name)
     });
     namespace.name = long_enough.unwrap_or_else(|| namespace.id.to_string());
+    namespace.was_soft_deleted = namespace.is_soft_deleted();
     namespace.state = NamespaceState::Deleted as i32;
 
     let at = ctx.now + delay.unwrap_or(PURGE_DELAY);

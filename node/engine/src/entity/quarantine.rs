@@ -25,14 +25,16 @@ use everlog_state::{
         quarantine::{stored_tasks, wake_rows},
     },
     schedule, semaphore, standalone, task,
-    workflow::run_rows,
+    workflow::{execution::Execution, record::Change, run_rows},
 };
-use everlog_types::{id::SlotId, time::Time};
+use everlog_types::{id::SlotId, sizes::REQUEST_RECORDS_BYTES_MAX, time::Time};
 
 use crate::{
+    base::{context::DecisionContext, limits::Limits},
     deployment::DeploymentState,
     derived,
     entity::{Entity, event_log, invariants},
+    workflow::{decide, leader_state::LeaderState, request::Request, transaction::Transaction},
 };
 
 pub use everlog_state::base::entity::catch_panic;
@@ -183,13 +185,12 @@ pub fn apply_command(
             outcome.quarantined.push(quarantine);
         }
         QuarantineCommand::Release(entity) if is_quarantined => {
-            for key in wake_rows(rows, entity) {
-                rows.put(key, Vec::new());
-            }
-            for task in stored_tasks(rows, entity) {
-                task::rows::replace(rows, None, Some(&task));
-            }
-            rows.delete(row_key(entity));
+            release(rows, entity);
+            outcome.cleared.push(entity.clone());
+        }
+        QuarantineCommand::Delete { entity, entry } if is_quarantined => {
+            release(rows, entity);
+            outcome = apply(rows, position, entry, None, |_| false);
             outcome.cleared.push(entity.clone());
         }
         QuarantineCommand::Remove(entity) if is_quarantined => {
@@ -210,6 +211,50 @@ pub fn apply_command(
         _ => {}
     }
     outcome
+}
+
+/// The entry for a [`QuarantineCommand::Delete`] of a workflow. It deletes the `runs`, of which
+/// there is at least one, as a client's request does, so they stay until their messages are
+/// delivered. Their states may be the cause of the quarantine, so a panic is an error.
+pub fn deletion(runs: &[Arc<Execution>], now: Time, limits: &Limits) -> Result<Vec<u8>, String> {
+    // Otherwise a run that is quarantined again after each deletion could never be removed.
+    if runs.iter().all(|run| run.is_deletion_requested) {
+        return Err("an earlier deletion has not finished".to_owned());
+    }
+
+    catch_panic(|| {
+        let ctx = DecisionContext::new(now, 0, limits);
+        let mut changes = Vec::new();
+        for run in runs {
+            let mut tx = Transaction::new(&ctx, run.clone(), LeaderState::default());
+            decide::decide(&mut tx, 0, &Request::Delete { run_id: String::new() })
+                .map_err(|reject| format!("{reject:?}"))?;
+            decide::finish_transaction(&mut tx);
+            changes.push(Change {
+                run: run.key().clone(),
+                version: run.version,
+                records: tx.records,
+                prepared: None,
+            });
+        }
+
+        let entry = Entry { at: now, parts: vec![Part::Workflow(changes)], ..Entry::default() };
+        let bytes = entry.encode();
+        if bytes.len() > REQUEST_RECORDS_BYTES_MAX {
+            return Err("it has too many runs".to_owned());
+        }
+        Ok(bytes)
+    })
+}
+
+fn release(rows: &mut impl Rows, entity: &Entity) {
+    for key in wake_rows(rows, entity) {
+        rows.put(key, Vec::new());
+    }
+    for task in stored_tasks(rows, entity) {
+        task::rows::replace(rows, None, Some(&task));
+    }
+    rows.delete(row_key(entity));
 }
 
 fn remove_derived_rows(rows: &mut impl Rows, entity: &Entity) {

@@ -8,6 +8,7 @@ use everlog_state::{
     base::rows::{self, Kind},
     semaphore::{SemaphoreSlot, Ticket},
     standalone,
+    workflow::import_marks::ImportMark,
 };
 use everlog_types::{
     id::{BlockId, NamespaceId},
@@ -32,6 +33,7 @@ pub enum Remains {
     /// The draft of a reset.
     Draft,
     EventLog(BlockId),
+    ImportMark(ImportMark),
 }
 
 /// The kind of [`Remains`] that the rows with a prefix hold.
@@ -44,6 +46,7 @@ enum Holds {
     Tickets,
     Drafts,
     EventLog(BlockId),
+    ImportMarks(BlockId),
 }
 
 /// Up to `limit` remains in these blocks whose row keys follow `after`, each with that key, in key
@@ -82,6 +85,7 @@ fn prefixes(
         (of_block(Kind::Semaphore), Holds::Tickets),
         (of_block(Kind::Draft), Holds::Drafts),
         (of_block(Kind::EventLogHead), Holds::EventLog(block)),
+        (of_block(Kind::ImportMark), Holds::ImportMarks(block)),
     ];
 
     // Every state is charged to a counter of its block. One seek thus spares four in each slot.
@@ -104,9 +108,9 @@ fn prefixes(
 }
 
 impl Holds {
-    /// `rest` is the part of a row's key that follows the namespace.
-    fn parse(self, namespace_id: &NamespaceId, rest: &[u8], value: &[u8]) -> Option<Remains> {
-        let (id, rest) = rows::take_text(rest).unwrap_or_default();
+    /// `tail` is the part of a row's key that follows the namespace.
+    fn parse(self, namespace_id: &NamespaceId, tail: &[u8], value: &[u8]) -> Option<Remains> {
+        let (id, rest) = rows::take_text(tail).unwrap_or_default();
         let run_id = || Some(rows::take_text(rest)?.0);
         Some(match self {
             Holds::Runs => Remains::Run(WorkflowKey::new(namespace_id, id).run(run_id()?)),
@@ -120,6 +124,11 @@ impl Holds {
             Holds::Tickets => Remains::Ticket(SemaphoreSlot::decode(value).ok()?.ticket),
             Holds::Drafts => Remains::Draft,
             Holds::EventLog(block) => Remains::EventLog(block),
+            Holds::ImportMarks(block) => Remains::ImportMark(ImportMark {
+                namespace_id: namespace_id.clone(),
+                block,
+                hashes: tail.try_into().ok()?,
+            }),
         })
     }
 }

@@ -339,7 +339,7 @@ pub(crate) fn on_launch_reply(
 }
 
 /// The start of the notes with which `pause_on_failure` pauses a schedule.
-const PAUSED_BY_WORKFLOW: &str = "paused due to workflow";
+pub const PAUSED_BY_WORKFLOW: &str = "paused due to workflow";
 
 pub(crate) fn is_paused_by_failure(flags: &Flags) -> bool {
     flags.paused && flags.notes.starts_with(PAUSED_BY_WORKFLOW)

@@ -7,8 +7,8 @@
 //! instead: only their retry state is kept. Stored tasks need no actor: see [`super::backlogs`].
 //!
 //! The actors of a *suspended* namespace finish the requests that they have, and then accept only
-//! reads and imports, are not woken and send nothing. They keep their state, so a worker can still
-//! complete its task when the namespace resumes.
+//! reads, imports and purges, are not woken and send nothing. They keep their state, so a worker
+//! can still complete its task when the namespace resumes.
 
 mod batch;
 mod due;
@@ -61,7 +61,7 @@ const STEPS_PER_TICK_MAX: usize = crate::schedule::transaction::STEPS_PER_TX_MAX
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Accepted {
     WhileActive,
-    /// The request replaces or discards a copy, which must not have run here.
+    /// The request replaces or removes an entity without telling any other, so none may be running.
     WhileSuspended,
     Always,
 }
@@ -808,8 +808,8 @@ impl<A: Actor> Active<A> {
                     let had = batch.weight.records();
                     ctx.principal = audited.as_ref().map(|audited| &audited.event.principal);
                     self.actor.decide(call, request, &ctx, &mut batch, reader);
-                    audit_events
-                        .extend(audited.and_then(|audited| batch.record(call, audited, had)));
+                    let event = audited.and_then(|audited| batch.record(call, audited, had));
+                    audit_events.extend(call.zip(event));
                 }
                 Waiting::Wake => self.actor.wake(&ctx, &mut batch, reader),
             }
@@ -823,7 +823,7 @@ impl<A: Actor> Active<A> {
         proposer.reply_all(batch.immediate);
 
         let has_audit_events = !audit_events.is_empty();
-        proposer.record(audit_events.into_iter());
+        proposer.record(audit_events);
 
         match part {
             None => {

@@ -75,7 +75,7 @@ impl Actor for Deployment {
 
     fn accepts(request: &DeploymentRequest) -> Accepted {
         match request {
-            DeploymentRequest::Describe => Accepted::Always,
+            DeploymentRequest::Describe | DeploymentRequest::Purge => Accepted::Always,
             DeploymentRequest::Import { .. } | DeploymentRequest::Discard => {
                 Accepted::WhileSuspended
             }

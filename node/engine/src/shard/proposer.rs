@@ -157,9 +157,19 @@ pub(super) struct Proposer {
     next_workflow_call: u64,
     /// Audit information of the calls that are not decided yet.
     audited: BTreeMap<Call, AuditedCall>,
+    /// The calls whose audit events are not committed yet.
+    recording: BTreeMap<Call, Recording>,
     task_changes: VecDeque<TaskChange>,
     pub(super) pins: Pins,
     outputs: VecDeque<Output>,
+}
+
+#[derive(Debug)]
+struct Recording {
+    /// The proposal that has the call's event.
+    proposal: u64,
+    /// The reply, if it waits for nothing else.
+    reply: Option<Result<Reply, Reject>>,
 }
 
 #[derive(Debug, Default)]
@@ -183,7 +193,7 @@ impl Proposer {
     }
 
     /// Drops all leader-only state. `calls` and the pending reads get a retryable error.
-    pub(super) fn step_down(&mut self, calls: Vec<Call>) {
+    pub(super) fn step_down(&mut self, mut calls: Vec<Call>) {
         self.term = None;
         self.draft = Draft::default();
         self.proposals.clear();
@@ -191,6 +201,9 @@ impl Proposer {
         self.audited.clear();
         self.pins = Pins::default();
         self.task_changes.clear();
+
+        let recording = std::mem::take(&mut self.recording).into_iter();
+        calls.extend(recording.filter(|(_, it)| it.reply.is_some()).map(|(call, _)| call));
 
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
         let waiting: Vec<CallReply> =
@@ -244,9 +257,17 @@ impl Proposer {
         take_next(&mut self.outputs)
     }
 
+    /// Sends a reply once the call's audit event is committed. An error that leaves the outcome open
+    /// does not wait, since the shard may have no quorum.
     pub(super) fn reply(&mut self, call: Call, reply: Result<Reply, Reject>) {
         self.audited.remove(&call);
-        self.emit(Output::Reply { call, reply });
+        if let Some(recording) = self.recording.get_mut(&call)
+            && !matches!(reply, Err(Reject::Unavailable(_)))
+        {
+            recording.reply = Some(reply);
+        } else {
+            self.emit(Output::Reply { call, reply });
+        }
     }
 
     pub(super) fn reply_all(&mut self, replies: Vec<CallReply>) {
@@ -294,8 +315,12 @@ impl Proposer {
 
     /// Adds audit events to the entry that gets the next part. Their weight is counted with that
     /// part.
-    pub(super) fn record(&mut self, audit_events: impl Iterator<Item = AuditEvent>) {
-        self.draft.entry.audit_events.extend(audit_events);
+    pub(super) fn record(&mut self, audit_events: Vec<(Call, AuditEvent)>) {
+        let proposal = self.next_proposal + 1;
+        for (call, event) in audit_events {
+            self.recording.insert(call, Recording { proposal, reply: None });
+            self.draft.entry.audit_events.push(event);
+        }
     }
 
     /// Adds the change of one entity to the entry.
@@ -342,8 +367,12 @@ impl Proposer {
         self.proposals.contains_key(&proposal)
     }
 
-    /// The entities of a committed entry. Empty for a proposal of an earlier term.
+    /// Sends the replies that waited for the audit events of a committed entry, and returns its
+    /// entities. A proposal of an earlier term has neither.
     pub(super) fn committed(&mut self, proposal: u64) -> Vec<Entity> {
+        for (call, recorded) in self.recording.extract_if(.., |_, it| it.proposal == proposal) {
+            self.outputs.extend(recorded.reply.map(|reply| Output::Reply { call, reply }));
+        }
         self.proposals.remove(&proposal).unwrap_or_default()
     }
 

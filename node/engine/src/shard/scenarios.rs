@@ -1,5 +1,6 @@
 //! Tests of the shard under many concurrent requests, large requests and large task backlogs.
 
+mod audit;
 mod panics;
 
 use std::{collections::VecDeque, time::Duration};

@@ -200,7 +200,7 @@ impl Actor for Schedule {
     fn accepts(request: &Inbound) -> Accepted {
         use ScheduleRequest::*;
         match request {
-            Inbound::Request(Read | MatchingTimes { .. }) => Accepted::Always,
+            Inbound::Request(Read | MatchingTimes { .. } | Purge) => Accepted::Always,
             Inbound::Request(Import(_) | Discard) => Accepted::WhileSuspended,
             _ => Accepted::WhileActive,
         }

@@ -29,7 +29,7 @@ use everlog_util::backoff::Backoff;
 
 use super::{
     Call, Output, StateReader,
-    actors::{Actor, Batch},
+    actors::{Accepted, Actor, Batch},
     proposer::Proposer,
 };
 use crate::{
@@ -280,6 +280,10 @@ impl Actor for Semaphore {
         batch.weight.add(&records[weighed..]);
         (!records.is_empty())
             .then(|| Part::Semaphore(SemaphoreChange { key: self.key.clone(), records }))
+    }
+
+    fn accepts((kind, _): &(TicketMessage, Ticket)) -> Accepted {
+        if *kind == TicketMessage::Release { Accepted::Always } else { Accepted::WhileActive }
     }
 
     fn awaits_response(&self) -> bool {

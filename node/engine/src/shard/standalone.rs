@@ -21,7 +21,7 @@ use everlog_types::{
 
 use super::{
     Call, CallReply, Offer, Output, StateReader,
-    actors::{Actor, Batch},
+    actors::{Accepted, Actor, Batch},
     outgoing::Outgoing,
     pins::Wait,
     proposer::{Proposer, validate},
@@ -260,6 +260,13 @@ impl Actor for Standalone {
     fn is_due(&self, now: Time) -> bool {
         // The change count that a long poll watches can advance without a decision.
         !self.watchers.is_empty() || self.wake_at(now).is_some_and(|at| at <= now)
+    }
+
+    fn accepts(request: &StandaloneRequest) -> Accepted {
+        match request {
+            StandaloneRequest::Delete { .. } => Accepted::Always,
+            _ => Accepted::WhileActive,
+        }
     }
 
     fn wait_of(request: &StandaloneRequest) -> Option<Wait> {

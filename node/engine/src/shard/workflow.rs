@@ -341,7 +341,7 @@ impl Actor for Workflow {
         match request.inner() {
             Request::Read { .. } | Request::ReadForReplay { .. } => Accepted::Always,
             Request::Import(import) if import.revision.is_some() => Accepted::WhileSuspended,
-            Request::Discard { .. } => Accepted::WhileSuspended,
+            Request::Discard { .. } | Request::Purge { .. } => Accepted::WhileSuspended,
             _ => Accepted::WhileActive,
         }
     }

@@ -78,7 +78,8 @@ impl Narrator<'_> {
             .waits
             .iter()
             .any(|it| matches!(it.cause(), Cause::WorkflowFailing | Cause::StartDelay));
-        if !run.error.is_empty() && !is_backing_off && first.name != SCHEDULE {
+        let is_earlier_error = !run.error.is_empty() && run.close_time.is_none();
+        if is_earlier_error && !is_backing_off && first.name != SCHEDULE {
             let which = match run.attempt {
                 ..=1 => "The previous run failed".to_owned(),
                 attempt => {
@@ -319,6 +320,9 @@ impl Narrator<'_> {
                     error("Its handler could not be read")
                 )
             }
+            Cause::DeletionPending => {
+                "The run was deleted, and stays until it is removed from the archive.".into()
+            }
             Cause::Message => {
                 format!("A message to the workflow {id:?} has been in flight for {age}.")
             }
@@ -495,6 +499,9 @@ impl Narrator<'_> {
                 "The code decides when the workflow closes. `temporal workflow stack {workflow}` may show where it waits."
             ),
             Cause::UpdateUnfinished => format!("`temporal workflow stack {workflow}` may show where its handler waits."),
+            Cause::DeletionPending => {
+                "If this lasts, repair the archive: `everlog cluster status` or the nodes' logs name the fault.".into()
+            }
             Cause::ScheduleStarting => "If this lasts, check the namespace's quotas with `everlog usage`.".into(),
             Cause::Quarantined if wait.name == "workflow" => format!(
                 "Remove the cause, then run `everlog cluster quarantine release -n {namespace} --workflow {id}`."

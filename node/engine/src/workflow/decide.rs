@@ -130,6 +130,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::Cancel(request) => cancel::request_cancel(tx, request),
         Request::Terminate(request) => terminate::terminate(tx, request),
         Request::Delete { .. } => delete::delete(tx),
+        Request::Purge { .. } => delete::purge(tx),
         Request::Expire { .. } => retention::expire(tx),
         Request::EndArchival { datasets, .. } => retention::end_archival(tx, *datasets),
         Request::EndArchivedDeletion { .. } => retention::end_archived_deletion(tx),

@@ -106,7 +106,7 @@ pub enum Body {
     Post(Box<HttpCompletion>),
     /// A message between a semaphore and the holder of a ticket.
     Ticket(TicketMessage, Box<Ticket>),
-    /// Sent to a child by a parent run that a reset created.
+    /// Sent to a child by a parent run that a reset or an import created.
     HasChildClosed {
         first_run_id: String,
     },

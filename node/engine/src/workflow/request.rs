@@ -211,6 +211,10 @@ pub enum Request {
         namespace: String,
     },
 
+    /// Deletes a run of a suspended namespace, without sending its messages.
+    Purge {
+        run_id: String,
+    },
     /// The retention period has been shortened, and has ended for this run.
     Expire {
         run_id: String,
@@ -505,6 +509,7 @@ impl Request {
             Request::HeartbeatActivity { .. } => "heartbeat",
             Request::Message(_) => "message",
             Request::Delivered { .. } => "delivered",
+            Request::Purge { .. } => "purge",
             Request::Expire { .. } => "expire",
             Request::EndArchival { .. } => "end_archival",
             Request::EndArchivedDeletion { .. } => "end_archived_deletion",

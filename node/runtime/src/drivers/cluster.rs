@@ -135,7 +135,7 @@ pub async fn decide_as_leader(context: &NodeContext, request: Request) -> Result
 
 async fn commit(
     context: NodeContext,
-    _guard: OwnedMutexGuard<()>,
+    guard: OwnedMutexGuard<()>,
     change: ChangeCluster,
 ) -> Result<Reply, Reject> {
     let ChangeCluster { request, audited } = change;
@@ -169,7 +169,9 @@ async fn commit(
     });
     // Without a change, there is no entry that could carry the event.
     if !has_changed && let Some(event) = event.take() {
+        drop(guard);
         context.audit.add(event);
+        context.audit.stored().await;
     }
     let (records, reply) = decided?;
 

@@ -35,7 +35,10 @@ use everlog_state::{
     },
     cluster,
     entity::entry::{ENTRY_KIND, Entry},
-    workflow::draft::{self, DraftCommand},
+    workflow::{
+        draft::{self, DraftCommand},
+        import_marks::{self, ImportMark},
+    },
 };
 use everlog_types::{
     id::{BlockId, ShardId},
@@ -235,6 +238,11 @@ impl Machine for StateMachine {
             Some(&backup_mark::COMMAND_KIND) => {
                 self.apply_command(position, bytes, batch, |rows| {
                     BackupMark::decode(bytes).map(|mark| mark.apply(rows, slot))
+                })
+            }
+            Some(&import_marks::COMMAND_KIND) => {
+                self.apply_command(position, bytes, batch, |rows| {
+                    ImportMark::decode(bytes).map(|mark| mark.remove(rows))
                 })
             }
             _ => self.unreadable(position, "an entry of an unknown kind".to_owned(), bytes, batch),

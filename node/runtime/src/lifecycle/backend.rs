@@ -181,6 +181,10 @@ impl LocalNode for NodeBackend {
         self.context.audit.add(event);
     }
 
+    async fn audit_stored(&self) {
+        self.context.audit.stored().await;
+    }
+
     fn admission_queue(&self) -> AdmissionQueue {
         self.node.admission.clone()
     }

@@ -75,13 +75,9 @@ pub async fn record(context: &NodeContext, operation: &str, entity: String) {
     }
 }
 
-/// Writes buffered records once a second. A page that is in flight during a leader change may be
-/// written twice.
+/// Writes buffered records. A page that is in flight during a leader change may be written twice.
 pub async fn write_buffered(context: NodeContext) {
-    loop {
-        sleep(Duration::from_secs(1)).await;
-        context.audit.write_page(|events| append(&context, events)).await;
-    }
+    context.audit.keep_writing(|events| append(&context, events)).await;
 }
 
 /// Writes all buffered records, on shutdown. The caller sets the timeout.

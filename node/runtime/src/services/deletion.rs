@@ -3,6 +3,9 @@
 //! The leader of shard 0 has each shard delete the namespace's [`remains`], page by page. Once no
 //! shard has any, it purges the namespace. No progress is stored, because what is deleted is not
 //! found again.
+//!
+//! A namespace that was soft-deleted stays suspended meanwhile, so that its deletion has no effect
+//! outside of it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,11 +17,11 @@ use everlog_engine::{
     deployment::request::DeploymentRequest,
     entity::{
         EntityRequest,
-        quarantine::QuarantineCommand,
         remains::{self, Remains},
     },
     schedule::request::ScheduleRequest,
     standalone::request::StandaloneRequest,
+    workflow::request::Request as WorkflowRequest,
 };
 use everlog_raft_store::Tables;
 use everlog_state::{base::reject::Reject, semaphore::TicketMessage};
@@ -30,7 +33,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     batches::{self, CONCURRENCY_MAX},
-    event_log,
+    event_log, quarantine,
     visibility::{self, ListQuery},
 };
 use crate::drivers::{
@@ -208,6 +211,9 @@ async fn purge_page(
     context: NodeContext,
     PurgePage { shard, namespace_id, after }: PurgePage,
 ) -> Result<PurgedPage, Reject> {
+    // Whether the namespace is suspended decides how its runs are deleted.
+    cluster::refresh(&context).await?;
+
     let blocks = Vec::from_iter(context.slots().blocks(shard));
     let own = namespace_id.clone();
     let find = move |tables: &Tables| {
@@ -218,9 +224,9 @@ async fn purge_page(
     let mut found = page.len() as u64;
 
     // These reject every request, and may have no other row than that of their quarantine.
-    for quarantine in context.machine.quarantine().list(shard) {
-        if *quarantine.entity.namespace_id() == namespace_id {
-            context.propose(shard, QuarantineCommand::Remove(quarantine.entity).encode()).await?;
+    for quarantined in context.machine.quarantine().list(shard) {
+        if *quarantined.entity.namespace_id() == namespace_id {
+            quarantine::remove(&context, shard, quarantined.entity).await?;
             found += 1;
         }
     }
@@ -243,9 +249,14 @@ async fn delete(
     namespace_id: &NamespaceId,
     remains: Remains,
 ) -> Result<(), Reject> {
+    let is_suspended = context.cluster.borrow().suspended.contains(namespace_id);
     let request: EntityRequest = match remains {
+        Remains::Run(run) if is_suspended => {
+            (run.workflow, WorkflowRequest::Purge { run_id: run.run_id.to_string() }).into()
+        }
         Remains::Run(run) => return batches::operate(context, &Work::deletion(run)).await,
         Remains::EventLog(block) => return event_log::expire_in(context, shard, block).await,
+        Remains::ImportMark(mark) => return context.propose(shard, mark.encode()).await,
         // Its reset adopts it, or the leader's sweep discards it.
         Remains::Draft => return Ok(()),
         Remains::Schedule(key) => (key, ScheduleRequest::Purge).into(),

@@ -146,13 +146,13 @@ pub(super) async fn expire_in(
         for head in
             in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)?
         {
-            if context.cluster.borrow().suspended.contains(&head.namespace_id) {
+            let namespace_id = head.namespace_id.clone();
+            let is_deleted = is_deleted(context, &namespace_id).await?;
+            if !is_deleted && context.cluster.borrow().suspended.contains(&namespace_id) {
                 continue;
             }
 
             let now = context.clock.certain_time();
-            let namespace_id = head.namespace_id.clone();
-            let is_deleted = is_deleted(context, &namespace_id).await?;
             let command = if is_deleted && head.is_on() {
                 Some(EventLogCommand::Retain { namespace_id, retention: Duration::ZERO })
             } else {

@@ -19,7 +19,7 @@ use everlog_runtime::{
         retry::Retry,
         rpc::{Handlers, rpcs},
     },
-    services::audit,
+    services::{audit, quarantine},
 };
 use everlog_state::base::reject::Reject;
 use everlog_types::id::ShardId;
@@ -53,8 +53,9 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
         barrier::read_index(&context, shard).await?;
         Ok(context.machine.quarantine().list(shard))
     });
-    handlers.add(context, async |context, ChangeQuarantine { shard, command }| {
-        context.propose(shard, command.encode()).await
+    handlers.add(context, async |context, ChangeQuarantine { shard, command }| match command {
+        QuarantineCommand::Remove(entity) => quarantine::remove(&context, shard, entity).await,
+        command => context.propose(shard, command.encode()).await,
     });
 }
 

@@ -3,7 +3,7 @@
 //! It keeps no state. A *round* reads the [waiting](super::waiting) runs from all shards, a batch at
 //! a time, and releases each once it is durable, or removed.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use everlog_common::metrics::{
@@ -16,7 +16,7 @@ use everlog_engine::{
 };
 use everlog_raft_store::threads::spawn_blocking;
 use everlog_runtime::drivers::{cluster, rpc::Handlers};
-use everlog_types::{id::NamespaceId, key::RunKey};
+use everlog_types::{id::NamespaceId, key::RunKey, time::Time};
 use everlog_util::backoff::Backoff;
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
@@ -29,12 +29,16 @@ use super::{
     batch, deletion,
     histories::StoredHistories,
     stores::{Archives, HurryArchiver, Location},
+    turn::Turn,
     waiting::{Batch, Waiting, error_of, key_of},
 };
 
 const TICK: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(TICK, Duration::from_secs(60));
 const BATCH_RUNS: usize = 8_192;
+/// A new archiver repeats its deletions after this time, because its predecessor may have died
+/// between a late write and [asking for that](super::turn).
+const REPEAT_AFTER: Duration = Duration::from_mins(10);
 
 pub(super) fn register(handlers: &mut Handlers, archives: &Arc<Archives>) {
     handlers.add(archives, async |archives, HurryArchiver(namespace_id)| {
@@ -128,12 +132,18 @@ impl Archiver {
         let mut ended: Option<Instant> = None;
         let mut backoff = BACKOFF;
         let mut retry_after = None;
+        let mut unrepeated = Some((Instant::now(), self.archives.context.clock.time()));
         while let Some(namespace) = self.namespace() {
+            if let Some((_, since)) = unrepeated.take_if(|it| it.0.elapsed() >= REPEAT_AFTER) {
+                self.archives.repeat_deletions(&self.namespace_id, since);
+            }
+
             let delay = self.archives.context.dynamic.api(&namespace.name).archival_delay;
             let is_due = ended.is_none_or(|ended| ended.elapsed() >= retry_after.unwrap_or(delay));
             let is_hurried = self.archives.hurried.lock().remove(&self.namespace_id);
             if is_due || is_hurried {
                 self.behind_since.lock().get_or_insert_with(Instant::now);
+                self.repeat_deletions(&namespace).await;
                 match self.round().await {
                     Ok(()) => {
                         *self.behind_since.lock() = None;
@@ -161,10 +171,28 @@ impl Archiver {
         namespace.filter(|namespace| is_own(&self.archives, namespace))
     }
 
+    /// No run waits for this, so a failure does not count as a delay.
+    async fn repeat_deletions(&self, namespace: &Namespace) {
+        let Some(since) = self.archives.repeats.lock().remove(&self.namespace_id) else { return };
+        // A copy has deleted nothing.
+        if self.archives.context.cluster.borrow().ownership.is_copy() {
+            return;
+        }
+        if let Err(reject) = deletion::repeat(&self.archives, namespace, since).await {
+            let error = error_of(reject);
+            tracing::warn!(
+                namespace = namespace.name,
+                "cannot check that deleted workflows have stayed out of the archive; will retry: {error}"
+            );
+            self.archives.repeat_deletions(&self.namespace_id, since);
+        }
+    }
+
     /// Archives or removes what is waiting. A shard, a run or a removal that fails holds up nothing
     /// else, and fails the round at its end.
     async fn round(&self) -> Result<()> {
         let context = &self.archives.context;
+        let turn = Turn::begin(&self.archives, &self.namespace_id);
         let mut waiting = Waiting::new(context, &self.namespace_id);
         let mut outcome = Ok(());
 
@@ -183,7 +211,8 @@ impl Archiver {
             }
 
             if !closed.is_empty() {
-                let Written { complete, outcome: read } = self.write(&namespace, closed).await?;
+                let Written { complete, outcome: read } =
+                    self.write(&namespace, turn.clone(), closed).await?;
                 let (count, datasets) = (complete.len(), namespace.archived_datasets());
                 let ended = waiting.end_archival(complete, datasets).await;
                 if ended.is_ok() && datasets != Datasets::NONE {
@@ -213,7 +242,7 @@ impl Archiver {
     }
 
     /// Fails if a store does.
-    async fn write(&self, namespace: &Namespace, rows: Vec<Row>) -> Result<Written> {
+    async fn write(&self, namespace: &Namespace, turn: Turn, rows: Vec<Row>) -> Result<Written> {
         let locate = |dataset: Dataset| {
             let location = namespace.wants_archival[dataset as usize].then(|| {
                 self.archives.check_consent(&namespace.name)?;
@@ -228,12 +257,12 @@ impl Archiver {
         };
 
         let context = self.archives.context.clone();
-        let write = move || {
+        let write = move |now: Time| -> io::Result<Written> {
             locations.iter().flatten().try_for_each(Location::own_and_probe)?;
 
             let files = locations.each_ref().map(|it| it.as_ref().map(|it| &it.files));
             let mut histories = StoredHistories::new(&context, &rows);
-            let is_complete = batch::write(&rows, &mut histories, files, context.clock.time())?;
+            let is_complete = batch::write(&rows, &mut histories, files, now)?;
             let complete = rows.iter().zip(is_complete).filter(|(_, is_complete)| *is_complete);
             let complete: Vec<&Row> = complete.map(|(row, _)| row).collect();
 
@@ -247,6 +276,6 @@ impl Archiver {
             let complete = complete.into_iter().map(key_of).collect();
             Ok(Written { complete, outcome: histories.outcome })
         };
-        spawn_blocking(write).await?
+        Ok(spawn_blocking(move || turn.change(write)).await??)
     }
 }

@@ -50,7 +50,7 @@ pub(super) struct Subject {
     pub run_id: String,
     history_length: i64,
     /// Missing in the histories that format 22 and earlier have written.
-    close_time: Option<Rfc3339>,
+    pub close_time: Option<Rfc3339>,
 }
 
 impl Subject {

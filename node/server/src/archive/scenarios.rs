@@ -28,10 +28,11 @@ use prost::Message as _;
 
 use super::{
     batch::{self, Histories},
+    deletion,
     index::{Entry, Index},
     object::{Files, Frames},
     read::{self, Position},
-    removal::Removal,
+    removal::{self, Removal},
 };
 use crate::store::{self, Contents, Stoppable, Store};
 
@@ -128,19 +129,29 @@ impl Datasets {
         Datasets { history: files("n/history"), visibility: files("n/visibility"), batches: 0 }
     }
 
+    /// Each batch takes a second.
+    fn now(&self) -> Time {
+        EPOCH + Duration::from_hours(1_000) + Duration::from_secs(self.batches.into())
+    }
+
     fn write(&mut self, rows: &[Row]) -> io::Result<Vec<bool>> {
         self.batches += 1;
-        let batch = EPOCH + Duration::from_hours(1_000) + Duration::from_secs(self.batches.into());
+        let batch = self.now();
         batch::write(rows, &mut Numbered, [Some(&self.history), Some(&self.visibility)], batch)
     }
 
     fn remove(&self, rows: &[Row]) -> io::Result<()> {
+        let mut may_close_later = false;
         for (files, dataset) in [&self.history, &self.visibility].into_iter().zip(Dataset::ALL) {
-            let mut removal = Removal::new(files, dataset);
-            rows.iter().for_each(|row| removal.add(row));
-            removal.finish()?;
+            deletion::remove_rows(files, dataset, rows, &mut may_close_later, self.now())?;
         }
         Ok(())
+    }
+
+    fn repeat_deletions(&self) {
+        for files in [&self.history, &self.visibility] {
+            removal::repeat(files, EPOCH..=self.now()).unwrap();
+        }
     }
 
     /// The ids of a run's events, read page by page.
@@ -184,6 +195,12 @@ fn run(number: i64) -> Row {
         closed: Some(Closed { history_length: 3 + number % 8, ..Closed::default() }),
         ..Row::default()
     }
+}
+
+/// A run with a real run id, whose removal frees enough of its frame.
+fn unique(number: i64) -> Row {
+    let run_id = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&number.to_be_bytes()));
+    Row { run_id, ..run(number) }
 }
 
 fn all_events(row: &Row) -> Vec<i64> {
@@ -440,10 +457,6 @@ fn a_very_large_event_is_cut_into_lines() {
 
 #[test]
 fn a_removal_that_fails_at_any_request_harms_no_other_run() {
-    let unique = |number: i64| {
-        let run_id = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&number.to_be_bytes()));
-        Row { run_id, ..run(number) }
-    };
     // The last run is alone in its objects.
     let runs: Vec<_> = (0..20).chain([300]).map(unique).collect();
     let (gone, kept): (Vec<_>, Vec<_>) =
@@ -468,6 +481,98 @@ fn a_removal_that_fails_at_any_request_harms_no_other_run() {
             return assert!(failing > 6);
         }
     }
+}
+
+#[test]
+fn a_deletion_finds_the_other_close_of_a_run() {
+    let early = unique(7);
+    let late = Row { close_time: run(90).close_time, ..early.clone() };
+    // After a recovery or an import, the shard can have either close.
+    for (archived, deleted) in [(&early, &late), (&late, &early)] {
+        for failing in 1.. {
+            let store = Arc::new(Memory::default());
+            let mut datasets = Datasets::new(store.clone());
+            datasets.write(&[unique(1), archived.clone()]).unwrap();
+
+            store.0.lock().requests = 0;
+            store.0.lock().fails_at = Some(failing);
+            let has_failed = datasets.remove(std::slice::from_ref(deleted)).is_err();
+            store.0.lock().fails_at = None;
+            datasets.remove(std::slice::from_ref(deleted)).unwrap();
+
+            assert_eq!(datasets.events(archived), [0; 0], "request {failing}");
+            assert_eq!(datasets.list("", 10), [unique(1)], "request {failing}");
+            assert_eq!(store.lines(), lines_of(&[unique(1)]), "request {failing}");
+            if !has_failed {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_deletion_costs_the_same_for_any_number_of_later_runs() {
+    let requests = |later: i64| {
+        let store = Arc::new(Memory::default());
+        let mut datasets = Datasets::new(store.clone());
+        // The runs of one workflow id, each in objects of its own.
+        for number in 0..=later {
+            datasets.write(&[unique(6 * number)]).unwrap();
+        }
+
+        store.0.lock().requests = 0;
+        datasets.remove(&[unique(0)]).unwrap();
+        let requests = store.0.lock().requests;
+        assert_eq!(datasets.list("", 100).len(), later as usize);
+        requests
+    };
+    assert_eq!(requests(40), requests(2));
+}
+
+#[test]
+fn a_repeated_deletion_undoes_a_late_batch() {
+    let runs = [1, 3, 5].map(unique);
+    let store = Arc::new(Memory::default());
+    let mut datasets = Datasets::new(store.clone());
+
+    // The files of the former leader arrive after its successor has dealt with the same runs.
+    datasets.write(&runs).unwrap();
+    let late = std::mem::take(&mut store.0.lock().files);
+    datasets.write(&runs[1..]).unwrap();
+    datasets.remove(&runs[..1]).unwrap();
+    store.0.lock().files.extend(late);
+    assert_eq!(datasets.list("", 10).len(), 3);
+
+    datasets.repeat_deletions();
+    assert_eq!(datasets.events(&runs[0]), [0; 0]);
+    assert_eq!(datasets.events(&runs[1]), all_events(&runs[1]));
+    assert_eq!(store.lines(), 2 * lines_of(&runs[1..]));
+    for query in ["", "WorkflowId = 'order-1'"] {
+        assert_eq!(datasets.list(query, 1).len(), 2, "each of the others is listed once");
+    }
+}
+
+#[test]
+fn a_repeated_deletion_undoes_a_late_rewrite_and_spares_an_imported_run() {
+    let runs = [1, 3, 5].map(unique);
+    let store = Arc::new(Memory::default());
+    let mut datasets = Datasets::new(store.clone());
+    datasets.write(&runs).unwrap();
+
+    // The former leader's objects lack only the first run.
+    datasets.remove(&runs[..1]).unwrap();
+    let mut late = store.0.lock().files.clone();
+    late.retain(|path, _| path.ends_with(".gz"));
+    datasets.remove(&runs).unwrap();
+    store.0.lock().files.extend(late);
+    datasets.write(&runs[..1]).unwrap();
+    assert_eq!(datasets.events(&runs[1]), all_events(&runs[1]));
+
+    datasets.repeat_deletions();
+    assert_eq!(datasets.events(&runs[1]), [0; 0]);
+    assert_eq!(datasets.events(&runs[0]), all_events(&runs[0]));
+    assert_eq!(datasets.list("", 10), runs[..1]);
+    assert_eq!(store.lines(), lines_of(&runs[..1]));
 }
 
 #[test]

@@ -70,6 +70,8 @@ pub(crate) struct Archives {
     stores: Mutex<BTreeMap<String, Arc<OpenStore>>>,
     /// The namespaces that have had a [`HurryArchiver`] since their last round began.
     pub(super) hurried: Mutex<BTreeSet<NamespaceId>>,
+    /// The namespaces whose deletions are to be [repeated](super::turn), each since a time.
+    pub(super) repeats: Mutex<BTreeMap<NamespaceId, Time>>,
 }
 
 pub(super) struct OpenStore {
@@ -92,7 +94,20 @@ pub(super) struct Location {
 
 impl Archives {
     pub(crate) fn new(context: NodeContext, is_encrypted: bool) -> Archives {
-        Archives { context, is_encrypted, stores: Mutex::default(), hurried: Mutex::default() }
+        Archives {
+            context,
+            is_encrypted,
+            stores: Mutex::default(),
+            hurried: Mutex::default(),
+            repeats: Mutex::default(),
+        }
+    }
+
+    /// Notes that a late write may have undone the deletions since a time.
+    pub(super) fn repeat_deletions(&self, namespace_id: &NamespaceId, since: Time) {
+        let mut repeats = self.repeats.lock();
+        let earliest = repeats.entry(namespace_id.clone()).or_insert(since);
+        *earliest = since.min(*earliest);
     }
 
     /// The shard whose leader runs the archiver of a namespace.
@@ -112,6 +127,12 @@ impl Archives {
             ));
         };
         self.locate_uri(&namespace.name, &namespace.id, dataset, uri)
+    }
+
+    /// Whether the dataset has a URI that the operator allows, even if its store cannot be opened.
+    pub(super) fn is_allowed(&self, namespace: &Namespace, dataset: Dataset) -> bool {
+        let allowed = self.context.dynamic.api(&namespace.name).archival_prefixes.clone();
+        namespace.archival_uri(dataset).is_some_and(|uri| split(&allowed, uri).is_some())
     }
 
     /// Like [`Self::locate`], for as long as this node runs the archiver.

@@ -163,7 +163,11 @@ pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>)
         }
     };
 
-    served.await.unwrap_or_else(|Rejection { kind, retry, message }| {
+    let served = served.await;
+    if matches!(served, Err(Rejection { kind: "UNAUTHORIZED", .. })) {
+        shared.backend.node.audit_stored().await;
+    }
+    served.unwrap_or_else(|Rejection { kind, retry, message }| {
         error(kind, retry, &failure::handler_error(kind, retry, &message, None), HeaderMap::new())
     })
 }

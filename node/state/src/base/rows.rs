@@ -54,6 +54,8 @@ pub enum Kind {
     History = b'H',
     /// The secondary index of runs, by field and value.
     Index = b'I',
+    /// The marks of the runs that were imported while they were open.
+    ImportMark = b'i',
     /// Visibility rows of schedules, in list order.
     ScheduleList = b'L',
     /// Run counts.

@@ -42,6 +42,10 @@ pub struct Namespace {
     #[serde(rename = "+has_wanted_archival", default)]
     #[serde(skip_serializing_if = "crate::base::codec::is_default")]
     pub has_wanted_archival: bool,
+    /// Whether it was deleted while it was soft-deleted. It then stays suspended until it is purged.
+    #[serde(rename = "+was_soft_deleted", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub was_soft_deleted: bool,
 }
 
 /// One of the two parts of a namespace's archive. Each has its own state and URI.
@@ -84,6 +88,11 @@ pub struct NamespaceImport {
     pub source_id: String,
     /// Until the cutover the copy can be read, and is changed only by imports.
     pub is_standby: bool,
+    /// The source's settings, schedules and deployments at the cutover. Only `everlog import`
+    /// interprets them.
+    #[serde(rename = "+source_digests", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub source_digests: BTreeMap<u64, u64>,
 }
 
 /// The restore of a namespace. It is complete once committed, because pending work is computed from
@@ -127,6 +136,7 @@ impl Namespace {
             import: None,
             archival_uris: Default::default(),
             has_wanted_archival: false,
+            was_soft_deleted: false,
         }
     }
 
@@ -161,7 +171,7 @@ impl Namespace {
 
     /// Whether its entities make no progress.
     pub fn is_suspended(&self) -> bool {
-        self.is_soft_deleted() || self.is_standby()
+        self.is_soft_deleted() || self.was_soft_deleted || self.is_standby()
     }
 
     pub fn is_deleted(&self) -> bool {

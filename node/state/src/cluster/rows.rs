@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn rows_of_earlier_formats_are_read() {
-        for format in [20, 21, 22] {
+        for format in 20..=23 {
             let root = env!("CARGO_MANIFEST_DIR");
             let path = format!("{root}/golden/format-{format}/cluster-1.bin");
             let rows = crate::testing::read_golden(&path, Object::decode);

@@ -15,7 +15,7 @@ use crate::{
         token::{TaskToken, TokenTask},
     },
     deployment::format_20,
-    entity::Entity,
+    entity::{Entity, quarantine::QuarantineCommand},
     standalone::record::StandaloneRecord,
     workflow::{
         draft::DraftCommand,
@@ -90,6 +90,10 @@ impl Entry {
 /// decoded.
 pub fn derive_history(payload: &[u8]) -> Vec<Row> {
     let entry = Envelope::open(payload).map_or(payload, |(_, entry)| entry);
+    if let Ok(QuarantineCommand::Delete { entry, .. }) = QuarantineCommand::decode(entry) {
+        return derive_history(&entry);
+    }
+
     let mut rows = Vec::new();
     let mut add = |key, value| rows.push((key, value));
 

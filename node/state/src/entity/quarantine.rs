@@ -71,6 +71,13 @@ pub enum QuarantineCommand {
     Release(Entity),
     /// Deletes all rows of a quarantined entity.
     Remove(Entity),
+    /// Releases the entity and applies an encoded entry that deletes it, with no decision between
+    /// the two. If that entry does not apply, the entity stays quarantined.
+    Delete {
+        entity: Entity,
+        #[serde(with = "serde_bytes")]
+        entry: Vec<u8>,
+    },
 }
 
 pub const COMMAND_KIND: u8 = b'O';
@@ -89,7 +96,8 @@ impl QuarantineCommand {
         match self {
             QuarantineCommand::Quarantine { entity, .. }
             | QuarantineCommand::Release(entity)
-            | QuarantineCommand::Remove(entity) => entity,
+            | QuarantineCommand::Remove(entity)
+            | QuarantineCommand::Delete { entity, .. } => entity,
         }
     }
 }

@@ -227,6 +227,10 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         }
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
         R::Copied(revision) => execution.origin.source_revision = Some(*revision),
+        R::Imported => {
+            execution.origin.is_imported = true;
+            execution.children.update_all(|child| child.may_have_closed = true);
+        }
         R::Recovered => execution.origin.has_recovered = true,
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),

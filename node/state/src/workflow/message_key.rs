@@ -36,7 +36,7 @@ pub enum MessageKey {
     Ticket(Holder),
     /// Delivers a completion callback of a standalone activity. The sender is not a workflow.
     ActivityCallback(Delivery),
-    /// Checks whether this child closed before a reset created the run.
+    /// Checks whether this child closed before a reset or an import created the run.
     ChildOfReset(i64),
     /// Cancels started activities on their worker.
     CancelActivities(CommandGroup),

@@ -257,7 +257,7 @@ pub enum InternalRecord {
     ExternalDelivered {
         initiated_event_id: i64,
     },
-    /// A child from before a reset has reported whether it is still running.
+    /// A child from before a reset or an import has reported whether it is still running.
     ChildChecked {
         initiated_event_id: i64,
     },
@@ -287,6 +287,8 @@ pub enum InternalRecord {
     Archival(crate::workflow::execution::Archival),
     /// The run has failed or timed out. `None` once that is no longer recent.
     RecentFailure(Option<Box<crate::workflow::execution::RecentFailure>>),
+    /// The run was imported while it was open. It asks its children whether they have closed.
+    Imported,
 }
 
 /// The records of one run in one log entry.

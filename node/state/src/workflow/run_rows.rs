@@ -24,7 +24,7 @@ use crate::{
         apply::apply_change,
         draft,
         execution::Execution,
-        history_rows, pending,
+        history_rows, import_marks, pending,
         record::{Change, InternalRecord, Record},
     },
 };
@@ -120,6 +120,9 @@ fn write(
     {
         rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
+    if before.is_none() && after.origin.is_imported {
+        import_marks::add(rows, after);
+    }
     history_rows::append(rows, run, &change.records);
 
     match (before.is_some_and(pending::has_work), pending::has_work(after)) {
@@ -163,6 +166,7 @@ fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     rows.delete_numbered(history_start(run));
     if after.is_deletion_requested {
         rows.erase(history_start(run));
+        import_marks::remove(rows, after);
     }
 
     // Deleting a missing row would leave a tombstone, which every new leader has to scan.
@@ -225,6 +229,7 @@ impl EntityKey for WorkflowKey {
         rows.delete_range(from, to);
         rows.delete_range(draft::start(self), rows::end_of(&draft::start(self)));
         rows.delete(current_key(self));
+        import_marks::remove_all(rows, self);
     }
 }
 

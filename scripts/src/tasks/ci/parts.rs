@@ -145,9 +145,11 @@ const NO_CAMPAIGNS: &str = concat!("not ", campaigns!());
 const LOADS: &[&str] = &["migration", "newer", "operations", "security", "-k", campaigns!()];
 
 // Selections of `tests/release`. `PACKAGES` has every test that no other has, and so any new file.
-const FORMATS: &[&str] = &["-k", "test_stability.py"];
-const GUIDES: &[&str] =
-    &["-k", "(short or test_guides.py or test_operations.py) and not test_stability.py"];
+const FORMATS: &[&str] = &["-k", "test_stability.py and not backup"];
+const GUIDES: &[&str] = &[
+    "-k",
+    "(short or test_guides.py or test_operations.py) and (backup or not test_stability.py)",
+];
 const TUTORIALS: &[&str] = &["-k", "test_tutorials.py and not short"];
 const PACKAGES: &[&str] = &[
     "-k",

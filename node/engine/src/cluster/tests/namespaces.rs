@@ -221,6 +221,26 @@ fn a_deleted_namespace_frees_its_name() {
 }
 
 #[test]
+fn a_soft_deleted_namespace_stays_suspended_until_it_is_purged() {
+    let mut cluster = with_orders();
+    let id = cluster.namespace("orders").unwrap().id.clone();
+    let limits = Limits::default();
+    let ctx = DecisionContext::new(Time(0), 0, &limits);
+
+    for (request, is_suspended) in [
+        (Request::SoftDeleteNamespace { id: id.clone() }, true),
+        (Request::DeleteNamespace { name: "orders".into(), id: String::new(), delay: None }, true),
+        (Request::PurgeNamespace { id: id.clone() }, false),
+    ] {
+        let (records, _) = decide(&cluster, &request, &ctx).unwrap();
+        for record in decode_records(&encode_records(&records)).unwrap() {
+            write(&mut BTreeMap::new(), &mut cluster, &record);
+        }
+        assert_eq!(cluster.suspended.contains(&id), is_suspended, "{request:?}");
+    }
+}
+
+#[test]
 fn search_attributes_are_added_and_removed() {
     let many: Vec<(String, i32)> =
         (0..99).map(|i| (format!("B{i}"), ValueType::Bool.api())).collect();

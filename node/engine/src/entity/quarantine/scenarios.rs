@@ -1,6 +1,9 @@
 //! Tests of entries that fail to apply, and of the operator's commands.
 
-use everlog_state::workflow::record::{Change, Event, Record};
+use everlog_state::{
+    entity::entry::derive_history,
+    workflow::record::{Change, Event, Record},
+};
 use everlog_types::{
     id::SlotId,
     key::{RunKey, WorkflowKey},
@@ -173,6 +176,52 @@ fn removal_deletes_all_rows() {
     command(&mut scenario, QuarantineCommand::Remove(workflow("order")));
     let left: Vec<_> = scenario.tables.rows().keys().collect();
     assert!(left.is_empty(), "{left:?}");
+}
+
+/// The command that deletes the workflow `pay`, decided on states that `edit` has changed.
+fn delete_pay(scenario: &Scenario, edit: fn(&mut Execution)) -> Result<QuarantineCommand, String> {
+    let mut runs = scenario.tables.executions();
+    runs.retain(|run| run.workflow_id() == "pay");
+    runs.iter_mut().for_each(edit);
+
+    let runs = Vec::from_iter(runs.into_iter().map(Arc::new));
+    let entry = deletion(&runs, scenario.now(), &Limits::default())?;
+    Ok(QuarantineCommand::Delete { entity: workflow("pay"), entry })
+}
+
+#[test]
+fn a_deleted_workflow_is_terminated_for_its_parent_and_its_caller() {
+    for (steps, expected) in [
+        ("child=pay", "ChildWorkflowExecutionTerminated"),
+        ("operation=ship,s2c:100s; handle order pay; answer order started=t", "OperationFailed"),
+    ] {
+        let mut scenario = Scenario::new(Limits::default());
+        scenario.steps(&format!("start order; take order; finish order {steps}; wait 1s"));
+        command(&mut scenario, quarantine_manually("pay"));
+
+        let delete = delete_pay(&scenario, |_| {}).unwrap();
+        assert!(!derive_history(&delete.encode()).is_empty(), "a repair finds the close event");
+        assert!(command(&mut scenario, delete).quarantined.is_empty());
+        scenario.step("wait 5s");
+
+        assert_eq!(scenario.tables.executions().len(), 1, "only the receiver is left");
+        let output = scenario.end();
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+#[test]
+fn a_workflow_whose_deletion_fails_can_still_be_removed() {
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.steps("start pay; take pay; finish pay activity=charge timer=nap,1h");
+    command(&mut scenario, quarantine_manually("pay"));
+    assert!(delete_pay(&scenario, |run| run.is_deletion_requested = true).is_err());
+
+    let delete = delete_pay(&scenario, |run| run.version += 1).unwrap();
+    assert_eq!(command(&mut scenario, delete).quarantined.len(), 1);
+    command(&mut scenario, QuarantineCommand::Remove(workflow("pay")));
+    let left: Vec<_> = scenario.tables.rows().keys().collect();
+    assert!(left.iter().all(|key| key[2] == rows::Kind::WakeWatermark as u8), "{left:?}");
 }
 
 #[test]

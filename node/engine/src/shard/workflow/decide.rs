@@ -693,6 +693,7 @@ fn named_run(request: &Request) -> &str {
             run_of(&request.workflow_execution)
         }
         Request::Delete { run_id }
+        | Request::Purge { run_id }
         | Request::Expire { run_id }
         | Request::EndArchival { run_id, .. }
         | Request::EndArchivedDeletion { run_id }

@@ -89,6 +89,17 @@ fn check(lines: &str, expected: Expect) {
 }
 
 #[test]
+fn a_deletion_that_waits_for_the_archive() {
+    let mut scenario = Scenario::new(Limits { has_archive: true, ..Limits::default() });
+    scenario.steps("start w; delete w; wait 1m");
+    expect![[r#"
+        The run was deleted, and stays until it is removed from the archive.
+        > If this lasts, repair the archive: `everlog cluster status` or the nodes' logs name the fault.
+    "#]]
+    .assert_eq(&answer(&mut scenario, &[]));
+}
+
+#[test]
 fn an_ignored_cancellation() {
     check(
         "start w; cancel w; take w; finish w; wait 1m",

@@ -364,7 +364,7 @@ pub fn closed(
     workflow_task::schedule_if_needed(tx);
 }
 
-/// Handles the reply of a child that may have closed before a reset created this run.
+/// Handles the reply of a child that may have closed before a reset or an import created this run.
 pub fn checked_after_reset(tx: &mut Transaction<'_>, initiated_event_id: i64, outcome: &Outcome) {
     let child = tx.execution.children.get(&initiated_event_id);
     let Some(child) = child.filter(|child| child.may_have_closed).cloned() else { return };
@@ -374,6 +374,8 @@ pub fn checked_after_reset(tx: &mut Transaction<'_>, initiated_event_id: i64, ou
         Outcome::Closed { child: last_run, event } => {
             closed(tx, initiated_event_id, &child.run_id, last_run, event);
         }
+        // The child may just not be imported yet. It then reports its close itself.
+        Outcome::Unknown if tx.execution.origin.is_imported => {}
         // The child's result was deleted with its history. It counts as terminated, like a child
         // deleted while running.
         Outcome::Unknown => {

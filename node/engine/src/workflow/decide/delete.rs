@@ -24,9 +24,7 @@ const AWAITED_RUN_KEPT: Duration = Duration::from_secs(5);
 /// example to its parent or children, it is deleted as soon as they are delivered. It also stays
 /// until it is removed from the archive, so that the archive never serves a run that is gone.
 pub fn delete(tx: &mut Transaction<'_>) -> Decided {
-    if tx.execution.is_running() {
-        terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
-    }
+    close(tx);
 
     if tx.ctx.limits.has_archive && !tx.execution.is_deletion_requested {
         tx.record(InternalRecord::Archival(Archival::Deleting));
@@ -46,6 +44,20 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
         tx.record(InternalRecord::RetainUntil(tx.now()));
     }
     Ok(Some(Reply::Done))
+}
+
+/// Deletes a run at once. Its pending messages are never sent.
+pub fn purge(tx: &mut Transaction<'_>) -> Decided {
+    close(tx);
+    tx.record(InternalRecord::DeletionRequested);
+    erase(tx);
+    Ok(Some(Reply::Done))
+}
+
+fn close(tx: &mut Transaction<'_>) {
+    if tx.execution.is_running() {
+        terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
+    }
 }
 
 /// Deletes the run now and fails its waiting queries.

@@ -394,10 +394,12 @@ fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), R
         return Err(Reject::BusyWorkflow("it is starting a child or sending a signal".into()));
     }
 
-    // A missing child may just not be imported yet, so it must not be treated as deleted.
-    let children = tx.execution.children.clone();
-    for (&initiated_event_id, _) in children.iter().filter(|(_, child)| child.may_have_closed) {
-        tx.record(InternalRecord::ChildChecked { initiated_event_id });
+    tx.record(InternalRecord::Imported);
+    if import.revision.is_some() {
+        // No child reports its close in a standby namespace, so the cutover needs no questions.
+        for initiated_event_id in tx.execution.children.keys().copied().collect::<Vec<_>>() {
+            tx.record(InternalRecord::ChildChecked { initiated_event_id });
+        }
     }
 
     for info in &import.activities {

@@ -91,7 +91,7 @@ fn in_block(cluster: &Cluster, tables: &Tables, block: BlockId, due: Time) -> Ve
             rows::parse_ranked_run(&archived.id, &key[prefix.len() - size_of::<Time>()..])
         });
         let runs = runs.take(NAMED_MAX);
-        let why = "which is still in the archive (see `everlog cluster status`)";
+        let why = "which is still in the archive (see `everlog cluster status` and the logs)";
         found.extend(runs.map(|run| format!("{}, {why}", workflow(run))));
     }
 

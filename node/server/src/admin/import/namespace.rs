@@ -102,15 +102,19 @@ pub async fn prepare(
     request: &PrepareImportRequest,
 ) -> Result<PrepareImportReply, Reject> {
     let before = refreshed(context).await?;
-    let is_standby =
-        as_if_prepared(context, &before, request)?.namespace(&request.namespace)?.is_standby();
+    let after = as_if_prepared(context, &before, request)?;
+    let prepared = after.namespace(&request.namespace)?;
+    let is_standby = prepared.is_standby();
+    let source_digests = prepared.import.iter().flat_map(|it| it.source_digests.clone()).collect();
+    let reply = PrepareImportReply { is_standby, source_digests };
+
     let active =
         before.namespace(&request.namespace).ok().filter(|it| is_standby && !it.is_standby());
     if let Some(active) = active {
         check_empty(context, &active.id).await?;
     }
     if request.dry_run {
-        return Ok(PrepareImportReply { is_standby });
+        return Ok(reply);
     }
 
     cluster::decide(context, change(request)?).await?;
@@ -118,11 +122,12 @@ pub async fn prepare(
     if let Some(active) = active
         && let Err(reject) = check_empty(context, &active.id).await
     {
-        cluster::decide(context, Change::EndImport { id: active.id.clone(), is_discarded: true })
-            .await?;
+        let id = active.id.clone();
+        let end = Change::EndImport { id, is_discarded: true, source_digests: BTreeMap::new() };
+        cluster::decide(context, end).await?;
         return Err(reject);
     }
-    Ok(PrepareImportReply { is_standby })
+    Ok(reply)
 }
 
 async fn check_empty(context: &NodeContext, id: &NamespaceId) -> Result<(), Reject> {
@@ -253,10 +258,10 @@ pub async fn end(context: &NodeContext, request: &EndImportRequest) -> Result<()
         }
     }
 
-    cluster::decide(
-        context,
-        Change::EndImport { id: id.clone(), is_discarded: request.is_discarded },
-    )
-    .await
-    .map(drop)
+    let end = Change::EndImport {
+        id: id.clone(),
+        is_discarded: request.is_discarded,
+        source_digests: request.source_digests.clone().into_iter().collect(),
+    };
+    cluster::decide(context, end).await.map(drop)
 }

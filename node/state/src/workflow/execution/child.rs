@@ -31,8 +31,8 @@ pub struct Child {
     pub close_policy_applied: bool,
     /// The parent's deployment version does not have the child's task queue.
     pub is_outside_version: bool,
-    /// A reset created the parent, which has yet to check whether the child reported its close to
-    /// an earlier run.
+    /// A reset or an import created the parent, which has yet to check whether the child has
+    /// reported its close before.
     pub may_have_closed: bool,
 }
 

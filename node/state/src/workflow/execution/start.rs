@@ -33,6 +33,10 @@ pub struct Origin {
     pub has_recovered: bool,
     /// Set if the run was copied into a standby namespace.
     pub source_revision: Option<SourceRevision>,
+    /// The run was imported while it was open.
+    #[serde(rename = "+is_imported", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub is_imported: bool,
 }
 
 /// How far a run had advanced on another server when it was copied.

@@ -5,6 +5,7 @@ use everlog_state::{
     base::reject::Reject,
     workflow::{
         apply::apply,
+        import_marks::ImportMark,
         record::{InternalRecord, Record},
     },
 };
@@ -49,6 +50,18 @@ impl Batch<RunChanges> {
             return Ok(Reply::Imported { is_new: false });
         }
 
+        let has_mark = |mark: ImportMark| reader.row(&mark.key()).is_some();
+        if has_mark(ImportMark::of_run(&key)) {
+            // A standby namespace must have every run that it accepts.
+            return match import.revision {
+                None => Ok(Reply::Imported { is_new: false }),
+                Some(_) => Err(Reject::AlreadyExists(
+                    "the run was imported before, and has closed and expired in this cluster"
+                        .into(),
+                )),
+            };
+        }
+
         let run = &new.execution;
         let current = current_transaction(workflow, ctx).map(|tx| tx.execution);
         if let Some(current) =
@@ -71,7 +84,10 @@ impl Batch<RunChanges> {
             && of_chain.is_some_and(|it| {
                 !it.is_running() && it.new_run_id.is_empty() && !it.is_ended_by_reset()
             });
-        if has_ended_here && run.is_running() {
+        // The mark tells the same of a chain whose last run has expired, or is no longer current.
+        let was_here =
+            run.resets.copied.is_empty() && ImportMark::of_chain(run).is_some_and(has_mark);
+        if (has_ended_here || was_here) && run.is_running() {
             return Err(Reject::AlreadyExists(
                 "the workflow has closed in this cluster but is still running in the source cluster".into(),
             ));

@@ -161,7 +161,7 @@ fn a_reset_does_not_copy_the_signals_of_a_deleted_run() {
     for (deletion, signals) in [("wait 1s", 1), ("delete w", 0)] {
         let mut scenario = scenario(BOTH);
         Arc::make_mut(&mut scenario.tables.limits).has_archive = true;
-        scenario.steps("start w; take w; finish w again; wait 2s; signal w secret");
+        scenario.steps("start w; take w; wait 2s; finish w again; signal w secret");
         scenario.steps(&format!("{deletion}; reset w 4 run=1"));
 
         let runs = scenario.tables.executions();

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
 use everlog_state::{
-    base::reject::Reject,
+    base::{entity::EntityKey as _, reject::Reject},
     workflow::{execution::SourceRevision, record::Event},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::BlockId, time::Time};
 use prost::Message as _;
 
 use crate::{
     base::limits::Limits,
+    entity::remains::{self, Remains},
     shard::StateReader,
     testing::Scenario,
     visibility::Row,
@@ -305,6 +306,89 @@ fn a_retry_of_the_source_does_not_run_a_workflow_again() {
     run_lines(&mut source, "wait 105s");
     let rejection = format!("{:?}", import(&mut target, export(&source).remove(1)));
     assert!(rejection.contains("has closed in this cluster"), "{rejection}");
+}
+
+#[test]
+fn a_run_that_has_expired_here_does_not_run_again() {
+    let mut source = scenario("start w retry=1s,3 run-timeout=100s");
+    let open = export(&source).remove(0);
+    run_lines(&mut source, "wait 105s");
+    let retry = export(&source).remove(1);
+
+    for before in ["", "take w; finish w fail=once; wait 2s"] {
+        let mut here = scenario("");
+        assert_eq!(import(&mut here, open.clone()), Ok(true));
+        run_lines(&mut here, &format!("{before}; take w; finish w complete; wait 25h; new-leader"));
+
+        assert_eq!(import(&mut here, open.clone()), Ok(false), "{before}");
+        let rejection = format!("{:?}", import(&mut here, retry.clone()));
+        assert!(rejection.contains("has closed in this cluster"), "{before}: {rejection}");
+
+        run_lines(&mut here, "soft-delete");
+        let copied = import(&mut here, (open.0.clone(), with_revision(open.1.clone())));
+        assert!(matches!(copied, Err(Reject::AlreadyExists(_))), "{before}: {copied:?}");
+        assert!(here.tables.executions().is_empty(), "{before}");
+    }
+}
+
+#[test]
+fn only_the_deleted_run_of_an_imported_chain_can_be_imported_again() {
+    let first = export(&scenario("start w retry=1s,3")).remove(0);
+    let mut here = scenario("");
+    assert_eq!(import(&mut here, first.clone()), Ok(true));
+    run_lines(&mut here, "take w; finish w fail=once; wait 2s; take w; finish w; wait 25h");
+    let second = export(&here).into_iter().find(|(id, _)| id == "w").unwrap();
+    assert_ne!(first.1.run_id, second.1.run_id);
+
+    for _ in 0..2 {
+        run_lines(&mut here, "delete w");
+        assert_eq!(import(&mut here, first.clone()), Ok(false));
+        assert_eq!(import(&mut here, second.clone()), Ok(true));
+    }
+}
+
+#[test]
+fn the_marks_of_an_import_go_with_their_namespace_or_workflow() {
+    let left = |here: &Scenario| {
+        let (blocks, namespace_id) = (Vec::from_iter(BlockId::all()), here.key("w").namespace_id);
+        remains::find(&here.tables, &blocks, &namespace_id, &[], usize::MAX)
+    };
+    let expired = || {
+        let mut here = scenario("");
+        import(&mut here, export(&scenario("start w")).remove(0)).unwrap();
+        run_lines(&mut here, "terminate w; wait 25h");
+        assert_eq!(left(&here).len(), 2);
+        here
+    };
+
+    let mut purged = expired();
+    for (_, found) in left(&purged) {
+        let Remains::ImportMark(mark) = found else { panic!("{found:?}") };
+        mark.remove(&mut purged.tables);
+    }
+    assert_eq!(left(&purged), []);
+
+    let mut removed = expired();
+    removed.key("w").remove(&mut removed.tables);
+    assert_eq!(left(&removed), []);
+}
+
+#[test]
+fn a_parent_gets_the_result_of_a_child_that_has_closed_here_before_it_came() {
+    let mut runs = export(&scenario("start w; take w; finish w child=c; take w; finish w"));
+    let mut here = scenario("");
+    assert_eq!(import(&mut here, runs.remove(1)), Ok(true));
+    run_lines(&mut here, "take c; finish c complete; wait 1s");
+
+    assert_eq!(import(&mut here, runs.remove(0)), Ok(true));
+    let parent = here.tables.executions().into_iter().find(|run| run.workflow_id() == "w").unwrap();
+    let has_result = here.tables.history(parent.key()).iter().any(|event| {
+        matches!(
+            event.attributes,
+            Some(Attributes::ChildWorkflowExecutionCompletedEventAttributes(_))
+        )
+    });
+    assert!(has_result && parent.children.is_empty());
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! A soft-deleted namespace makes no progress, and resumes where it was.
 
-use crate::{base::limits::Limits, testing::Scenario};
+use crate::{
+    base::limits::Limits, schedule::request::ScheduleRequest, testing::Scenario,
+    workflow::request::Request,
+};
 
 /// Runs steps that are separated by semicolons.
 fn run(scenario: &mut Scenario, steps: &str) {
@@ -65,4 +68,22 @@ fn a_started_task_can_be_completed_after_the_restore() {
     let output = scenario.end();
     assert!(output.contains("soft-deleted") && !output.contains("Signaled"), "{output}");
     assert!(output.contains("WorkflowExecutionCompleted"), "{output}");
+}
+
+#[test]
+fn a_purge_tells_nobody() {
+    let purge = || Request::Purge { run_id: String::new() };
+    let mut scenario = Scenario::new(Limits::default());
+    run(&mut scenario, "start order; take order; finish order child=pay; schedule job every=60s");
+    assert!(scenario.request("pay", purge()).is_err(), "the namespace is active");
+
+    run(&mut scenario, "soft-delete; wait 200s");
+    scenario.request("pay", purge()).unwrap();
+    scenario.request_schedule("job", ScheduleRequest::Purge).unwrap();
+
+    // The parent stands for a receiver in another namespace.
+    run(&mut scenario, "restore; wait 200s");
+    assert_eq!(scenario.tables.executions().len(), 1, "only the parent is left");
+    let output = scenario.end();
+    assert!(!output.contains("Terminated"), "{output}");
 }
