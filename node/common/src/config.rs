@@ -20,7 +20,7 @@ use crate::{encryption::Encryption, memory::MemoryBudget, message_sizes::APPEND_
 mod security;
 mod unstable;
 
-pub use security::{ANY_NAME, Auth, Jwt, MetricsAccess, Mode, PEER_NAME, Tls};
+pub use security::{ANY_NAME, Auth, Jwt, MetricsAccess, Mode, PEER_NAME, PEER_PORT_CLOSED, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.
 pub const SHARDS_MAX: u64 = 64;
@@ -620,11 +620,14 @@ mod tests {
             "auth = {}",
             "api.tls = { certificate = 'a', key = 'b', authority = 'c', names = ['*'] }",
         ] {
-            let rejected = parse(api).validate();
+            assert!(parse(api).is_peer_port_closed(), "{api}");
+            assert_eq!(parse(api).validate().is_ok(), api.starts_with("api.tls"), "{api}");
+            let rejected = parse(&format!("{api}\njoin = ['a:1']")).validate();
             assert!(matches!(rejected, Err(Error::Invalid { key: "peer.tls", .. })), "{api}");
 
             let secure = parse(&format!("{api}\n{PEER_TLS}"));
-            secure.validate().expect("the peer port is closed");
+            secure.validate().expect("the peer port is protected");
+            assert!(!secure.is_peer_port_closed(), "{api}");
             assert!(matches!(secure.metrics_access(), Ok(MetricsAccess::Nobody)), "{api}");
 
             let insecure = parse(&format!("{api}\ninsecure = true"));

@@ -118,6 +118,10 @@ mod one_or_many {
     }
 }
 
+/// The answer of a [closed](Config::is_peer_port_closed) peer port.
+pub const PEER_PORT_CLOSED: &str = "the peer port rejects all operator commands, because the API requires \
+    authentication and this port has none; require `[peer.tls]`, or set `insecure = true`";
+
 /// The callers who may read the metrics and the reasons of failed cluster checks, which have the
 /// names that users chose.
 #[derive(Clone)]
@@ -140,7 +144,16 @@ fn is_mutual(tls: Option<&Tls>) -> bool {
 impl Config {
     /// Whether the API rejects callers without a credential.
     pub fn requires_authentication(&self) -> bool {
-        self.auth.iter().any(|auth| auth.mode == Mode::Required) || is_mutual(self.api.tls.as_ref())
+        self.requires_roles() || is_mutual(self.api.tls.as_ref())
+    }
+
+    fn requires_roles(&self) -> bool {
+        self.auth.iter().any(|auth| auth.mode == Mode::Required)
+    }
+
+    /// Whether the peer port rejects all callers, because it cannot authenticate them as the API does.
+    pub fn is_peer_port_closed(&self) -> bool {
+        self.requires_authentication() && !self.is_peer_port_protected() && !self.insecure
     }
 
     /// Whether the API requires both TLS and authentication.
@@ -179,7 +192,9 @@ impl Config {
     /// Returns the ways around authentication that are legal, but probably not intended.
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.is_api_restricted() && !self.is_peer_port_protected() {
+        if self.is_peer_port_closed() {
+            warnings.push(PEER_PORT_CLOSED.to_owned());
+        } else if self.is_api_restricted() && !self.is_peer_port_protected() {
             warnings.push(format!(
                 "the peer port {} does not require TLS, so any process that reaches it can create an \
                  administrator's API key; require `[peer.tls]`",
@@ -276,8 +291,11 @@ impl Config {
             )?;
         }
 
+        // Other nodes need the port, and so does the command that creates API keys.
+        let needs_peer_port =
+            self.peers.len() > 1 || !self.join.is_empty() || self.requires_roles();
         require(
-            peer || self.insecure || !self.requires_authentication(),
+            !(self.is_peer_port_closed() && needs_peer_port),
             "peer.tls",
             "must be required when the API requires authentication, or any process of this machine can create an \
              administrator's API key; see `everlog cert --help`, or set `insecure = true` if you trust them all",

@@ -207,6 +207,7 @@ impl Servers {
         let connections = port
             .listen(self.shares.peer, &self.connection_metrics)?
             .with_tls(self.tls.peer.clone());
+        let routes = if self.config.is_peer_port_closed() { grpc::closed() } else { routes };
         let server = grpc::serve_peers(
             connections,
             routes,

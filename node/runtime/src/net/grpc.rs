@@ -24,7 +24,8 @@ use super::connections::Connections;
 use super::guard::Guard;
 use everlog_api::grpc::service::unknown_method;
 use everlog_common::{
-    message_sizes::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant,
+    config::PEER_PORT_CLOSED, message_sizes::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks,
+    remote::Remote, tenant::Tenant,
 };
 use everlog_raft::transport::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, Runtimes, STREAM_WINDOW_BYTES,
@@ -85,6 +86,12 @@ pub(crate) fn grpc(
 /// The response to a client beyond the port's connection limit.
 pub(crate) fn full() -> http::Response<tonic::body::Body> {
     unavailable("this node is at its connection limit, try another one")
+}
+
+/// The routes of a peer port that serves nobody.
+pub(crate) fn closed() -> Routes {
+    let deny = async || Status::permission_denied(PEER_PORT_CLOSED).into_http::<axum::body::Body>();
+    Routes::from(axum::Router::new().fallback(deny))
 }
 
 fn unavailable(why: &str) -> http::Response<tonic::body::Body> {
