@@ -168,11 +168,21 @@ async def finish_workflows(node: Node, names: tuple[str, ...]) -> None:
 
 
 def finish_operation(node: Node, name: str) -> None:
-    task = node.call("PollNexusTaskQueue", namespace=NAMESPACE, task_queue={"name": name}, identity="worker")
-    response = {"start_operation": {"sync_success": {"payload": task.request.start_operation.payload}}}
-    node.call("RespondNexusTaskCompleted", namespace=NAMESPACE, task_token=task.task_token, response=response)
+    """Serves the call until the operation closes. It is sent again if it times out, or if its shard changes leaders."""
     closed = {"operation_id": name, "wait_stage": "NEXUS_OPERATION_WAIT_STAGE_CLOSED"}
-    assert json.loads(node.call("PollNexusOperationExecution", namespace=NAMESPACE, **closed).result.data) == name
+
+    def serve() -> bytes:
+        task = node.call("PollNexusTaskQueue", namespace=NAMESPACE, task_queue={"name": name}, identity="worker")
+        response = {"start_operation": {"sync_success": {"payload": task.request.start_operation.payload}}}
+        try:
+            node.call("RespondNexusTaskCompleted", namespace=NAMESPACE, task_token=task.task_token, response=response)
+        except wire.Failure as failure:
+            if failure.code != "NotFound":
+                raise
+            return b""
+        return bytes(node.call("PollNexusOperationExecution", namespace=NAMESPACE, **closed).result.data)
+
+    until(serve, json.dumps(name).encode(), f"the operation {name}")
 
 
 def finish_batches(node: Node, name: str) -> None:
