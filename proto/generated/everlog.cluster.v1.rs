@@ -1546,7 +1546,7 @@ pub struct EndImportRequest {
     /// The copy was discarded, so the namespace forgets its source. The numbers are ignored.
     #[prost(bool, tag = "6")]
     pub is_discarded: bool,
-    /// What the source's settings, schedules and deployments were when they were copied. The server only stores this.
+    /// Digests of the source's settings, schedules and deployments at their copy. The server only stores them.
     #[prost(map = "fixed64, fixed64", tag = "7")]
     pub source_digests: ::std::collections::HashMap<u64, u64>,
 }

@@ -40,9 +40,10 @@ def test_single_node_with_mutual_tls_closes_its_plain_peer_port(site):
     listen = [f"--set={port}.listen={address}" for port, address in ports.items()]
     site.spawn("single", site.binary, "server", "--data-dir=single", "--bootstrap-expect=1", *listen, *mutual_tls(site))
     until(lambda: over_http(ports["metrics"], "GET", "/readyz")[0], 200, "the node to be ready")
-    stranger = ["env", *(f"--unset=EVERLOG_TLS_{it}" for it in ("CERT", "KEY", "CA")), site.binary]
+    unauthenticated = ["env", *(f"--unset=EVERLOG_TLS_{it}" for it in ("CERT", "KEY", "CA")), site.binary]
     for command in ("backup", "create", "stolen"), ("key", "create", "mine", "--role=temporal-system:admin"):
-        assert "rejects all operator commands" in site.run(*stranger, *command, "--peer", ports["peer"], code=1)
+        error = site.run(*unauthenticated, *command, "--peer", ports["peer"], code=1)
+        assert "rejects all operator commands" in error
 
 
 def test_ways_around_authentication(site):
