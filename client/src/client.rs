@@ -34,7 +34,7 @@ pub use execution::{
 pub use handle::{Handle, Signal};
 pub use list::List;
 pub use pool::{Headers, OperatorService, Service};
-pub(crate) use pool::{Plan, Pool, Route, explain, rpc};
+pub(crate) use pool::{Plan, Pool, Route, Verdict, explain, rpc};
 pub use query::Query;
 pub use schedule::{OverlapPolicy, Schedule, ScheduleDescription, ScheduleHandle, ScheduleSummary};
 pub use standalone::{ActivityHandle, StartActivity};

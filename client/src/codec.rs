@@ -33,7 +33,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use arguments::{Argument, decode_args, encode_args};
-pub(crate) use chain::Codecs;
+pub(crate) use chain::{CODEC_RETRY_MIN, Codecs, in_clear, retry_codecs};
 #[cfg(feature = "compression")]
 pub use compression::Compression;
 #[cfg(feature = "encryption")]
@@ -95,6 +95,9 @@ impl CodecError {
 /// A codec applies to all user data: arguments, results, signals, updates, queries, heartbeat
 /// details, memos and failure messages. Ids, type names and search attributes are not encoded,
 /// because the server must read them.
+///
+/// A codec that fails is called again for about a second, and for ten seconds if it encodes the
+/// outcome of an activity. If it still fails, so does the call or the activity's attempt.
 pub trait PayloadCodec: Send + Sync + 'static {
     /// Encodes a payload for the server. The `encoding` metadata of the result should identify the
     /// codec.

@@ -18,6 +18,8 @@ const CAUSES_MAX: usize = 20;
 pub(crate) const PANIC: &str = "Panic";
 /// The failure type of a call to an unregistered activity.
 pub(crate) const UNKNOWN_ACTIVITY: &str = "UnknownActivity";
+/// The failure type of a task that a stopping worker hands back.
+const WORKER_SHUTDOWN: &str = "WorkerShutdown";
 /// The failure type of an update that must be sent again, because its run is about to continue as
 /// new.
 pub(crate) const DEFERRED: &str = "EverlogUpdateDeferred";
@@ -52,6 +54,11 @@ pub(crate) fn rejected(reason: String) -> Failure {
 /// The failure that defers an update.
 pub(crate) fn deferred() -> Failure {
     plain("the workflow is about to continue as new; send the update again", DEFERRED, true)
+}
+
+/// The failure of a task that its worker could not finish before it stopped.
+pub(crate) fn handed_back() -> Failure {
+    plain("the worker stopped before it had finished the task", WORKER_SHUTDOWN, true)
 }
 
 /// A cancellation failure.
@@ -123,7 +130,8 @@ pub(crate) fn decode<E: AppError>(failure: Option<&Failure>) -> Result<CallError
                 return Ok(CallError::App(error));
             }
 
-            let is_from_worker = ["Codec", UNKNOWN_ACTIVITY].contains(&remote.kind.as_str());
+            let is_from_worker =
+                ["Codec", UNKNOWN_ACTIVITY, WORKER_SHUTDOWN].contains(&remote.kind.as_str());
             if failure.source == SOURCE && !is_from_worker {
                 let expected = std::any::type_name::<E>();
                 renames::suspect(|| {

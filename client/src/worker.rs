@@ -11,6 +11,7 @@ mod activities;
 mod cache;
 mod flow;
 mod heartbeat;
+mod leases;
 mod locals;
 mod operations;
 mod poll;
@@ -46,6 +47,7 @@ use crate::retry::Backoff;
 use crate::workflow::Workflow;
 use cache::Capacity;
 use flow::Windows;
+use leases::Renewer;
 use problems::Problems;
 #[doc(hidden)]
 pub use problems::TestHooks;
@@ -70,6 +72,8 @@ const START_WAIT: Duration = Duration::from_millis(200);
 const START_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time for activities to react to cancellation after the shutdown grace period.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
+/// Time for reporting the tasks that have not reacted.
+const HAND_BACK_MAX: Duration = Duration::from_secs(5);
 const SHUTDOWN_CALL_MAX: Duration = Duration::from_secs(2);
 
 /// A builder for a worker; [`Worker::run`] and [`Worker::run_until`] run it.
@@ -354,8 +358,9 @@ impl Worker {
         self
     }
 
-    /// Sets the graceful shutdown period, after which running activities are cancelled. Defaults to
-    /// 10 seconds.
+    /// Sets the graceful shutdown period, after which running activities are cancelled. A second
+    /// later, those that still run are dropped, and their attempts fail with the retryable kind
+    /// `WorkerShutdown`. Defaults to 10 seconds.
     #[doc = example!("worker.grace(MINUTE).run().await?;")]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
@@ -420,15 +425,15 @@ impl Worker {
         }
 
         let mut stop = std::pin::pin!(stop.into_future());
-        let capabilities = tokio::select! {
-            checked = self.check_namespace() => checked?,
+        let (capabilities, renewer) = tokio::select! {
+            joined = self.join() => joined?,
             value = &mut stop => return Ok(value),
         };
 
         let grace = self.grace;
         let workflow_pollers = self.workflow_pollers;
         let activity_pollers = self.activity_pollers;
-        let shared = self.into_shared(&capabilities)?;
+        let shared = self.into_shared(&capabilities, renewer.as_ref())?;
         let _guard = AbortOnDrop(Arc::clone(&shared));
         let mut pollers = spawn_pollers(&shared, &kinds, workflow_pollers, activity_pollers);
         tracing::info!(
@@ -449,6 +454,17 @@ impl Worker {
         });
         shared.drain(grace).await;
         outcome
+    }
+
+    /// Waits for the cluster, and begins to renew leases if it grants them.
+    async fn join(&self) -> Result<(Capabilities, Option<Renewer>), WorkerError> {
+        let capabilities = self.check_namespace().await?;
+        let renewer = if capabilities.worker_heartbeats {
+            Renewer::start(&self.client, &self.instance, self.is_lockstep).await
+        } else {
+            None
+        };
+        Ok((capabilities, renewer))
     }
 
     /// Waits for the cluster and checks that the namespace exists. Returns its capabilities.
@@ -485,7 +501,11 @@ impl Worker {
         }
     }
 
-    fn into_shared(self, capabilities: &Capabilities) -> Result<Arc<Shared>, WorkerError> {
+    fn into_shared(
+        self,
+        capabilities: &Capabilities,
+        renewer: Option<&Renewer>,
+    ) -> Result<Arc<Shared>, WorkerError> {
         let threads = ThreadPool::start(
             self.registry.clone(),
             self.problems.clone(),
@@ -506,6 +526,7 @@ impl Worker {
             // A simulation must not depend on the host or the process.
             heartbeats_since: (capabilities.worker_heartbeats && !self.is_lockstep)
                 .then(SystemTime::now),
+            leases: renewer.map(|renewer| Arc::clone(&renewer.leases)),
             threads,
             registry: self.registry,
             version: self.version,
@@ -603,7 +624,7 @@ impl Shared {
         }
     }
 
-    /// Waits for running tasks. Those that exceed `grace` are cancelled, and then dropped.
+    /// Waits for running tasks. Those that exceed `grace` are cancelled, and then handed back.
     async fn drain(&self, grace: Duration) {
         let idle = async {
             for slots in [&self.workflow_slots, &self.activity_slots, &self.operation_slots] {
@@ -617,6 +638,11 @@ impl Shared {
 
         tracing::warn!(?grace, "tasks are still running after the grace period, and are cancelled");
         self.phase.send_replace(Phase::Cancelling);
-        let _ = tokio::time::timeout(CANCEL_GRACE, &mut idle).await;
+        if tokio::time::timeout(CANCEL_GRACE, &mut idle).await.is_ok() {
+            return;
+        }
+
+        self.phase.send_replace(Phase::HandingBack);
+        let _ = tokio::time::timeout(HAND_BACK_MAX, &mut idle).await;
     }
 }

@@ -30,6 +30,7 @@ RELEASED = {
     "node/engine/golden/format-21": "5c0723964bf67dc1",
     "node/engine/golden/format-22": "fd6f66836d90b9f7",
     "node/engine/golden/format-23": "208b0da050b874e0",
+    "node/engine/golden/format-24": "bc7f385f5c3676b1",
     "node/state/golden/format-20": "d1fa566acf7f3ddb",
     "node/state/golden/format-21": "6589d8b57728dae5",
     "node/state/golden/format-22": "b8ee0559cd4d39fe",
@@ -39,6 +40,7 @@ RELEASED = {
     "tests/release/testdata/format-22": "0b30dcc30f6afd12",
     "tests/release/testdata/format-23": "5d7dcf9d1748b142",
     "tests/release/testdata/format-24": "66b73bb0a89dc694",
+    "tests/release/testdata/format-25": "21bc5c2c7671a807",
 }
 
 

@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use super::profile::Tls;
-use crate::codec::Codecs;
+use crate::codec::{CODEC_RETRY_MIN, Codecs, retry_codecs};
 use crate::error::{ClientError, is_too_large};
 use crate::interceptor::Interceptors;
 use crate::retry::Backoff;
@@ -113,6 +113,8 @@ pub(crate) struct Plan {
     total: Total,
     /// Whether the call is retried if the workflow's run is closing.
     retries_closing: bool,
+    /// The time for which the encoding of the request is retried.
+    encoding: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -125,7 +127,12 @@ enum Total {
 impl Plan {
     /// An ordinary call, within the client's own deadline.
     pub(crate) fn quick() -> Self {
-        Self { attempt: None, total: Total::Deadline(Duration::ZERO), retries_closing: true }
+        Self {
+            attempt: None,
+            total: Total::Deadline(Duration::ZERO),
+            retries_closing: true,
+            encoding: CODEC_RETRY_MIN,
+        }
     }
 
     /// A long poll for a result.
@@ -133,13 +140,18 @@ impl Plan {
         Self {
             attempt: Some(LONG_POLL_ATTEMPT),
             total: Total::Deadline(LONG_POLL_RETRY_MIN),
-            retries_closing: true,
+            ..Self::quick()
         }
     }
 
     /// A long call, with a timeout per attempt, retried for up to `total`.
     pub(crate) fn slow(attempt: Duration, total: Duration) -> Self {
-        Self { attempt: Some(attempt), total: Total::Fixed(total), retries_closing: true }
+        Self { attempt: Some(attempt), total: Total::Fixed(total), ..Self::quick() }
+    }
+
+    /// For a request that is worth waiting for a failing codec.
+    pub(crate) fn encoding_within(self, encoding: Duration) -> Self {
+        Self { encoding, ..self }
     }
 
     /// For a call that names a run, and whose caller moves on once that run is closing. If a run
@@ -203,6 +215,13 @@ impl Pool {
         self.node(self.preferred.load(Ordering::Relaxed)).stub()
     }
 
+    /// A stub with a new connection, which the caller's runtime drives. It leads to the node that is
+    /// `turn` places after the preferred one.
+    pub(crate) fn separate_stub(&self, turn: usize) -> Service {
+        let node = self.node(self.preferred.load(Ordering::Relaxed).wrapping_add(turn));
+        node.stub_on((node.transport)(&node.endpoint))
+    }
+
     /// The stub of the node that `route` points to.
     pub(crate) fn stub(&self, route: &Route) -> Service {
         self.node(route.at.load(Ordering::Relaxed)).stub()
@@ -235,7 +254,7 @@ impl Pool {
         Send: Fn(Service, Request<Req>) -> Sent,
         Sent: Future<Output = Result<Response<Res>, Status>>,
     {
-        self.codecs.encode(&mut message)?;
+        retry_codecs(plan.encoding, || self.codecs.encode(&mut message)).await?;
 
         let started = Instant::now();
         let total = match plan.total {
@@ -260,7 +279,7 @@ impl Pool {
             let status = match tokio::time::timeout(attempt, send(stub, request)).await {
                 Ok(Ok(response)) => {
                     let mut answer = response.into_inner();
-                    self.codecs.decode(&mut answer)?;
+                    retry_codecs(CODEC_RETRY_MIN, || self.codecs.decode(&mut answer)).await?;
                     return Ok(answer);
                 }
                 Ok(Err(status))
@@ -391,7 +410,11 @@ impl Node {
     }
 
     fn stub(&self) -> Service {
-        WorkflowServiceClient::with_interceptor(self.channel(), self.headers.clone())
+        self.stub_on(self.channel())
+    }
+
+    fn stub_on(&self, channel: Channel) -> Service {
+        WorkflowServiceClient::with_interceptor(channel, self.headers.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 

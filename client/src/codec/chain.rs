@@ -1,17 +1,24 @@
 //! Applies a chain of payload codecs to every payload and failure in a protobuf message.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
 use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::{Value, change_values};
 use prost::{DecodeError, Name};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{CLEAR, CodecError, PayloadCodec, decode, encode};
+use crate::retry::Backoff;
 
 /// The placeholder message of an encoded failure, as in the official SDKs.
 const ENCODED: &str = "Encoded failure";
+/// A codec may depend on a service, so one that fails is retried for at least this long.
+pub(crate) const CODEC_RETRY_MIN: Duration = Duration::from_secs(1);
+const FIRST_WAIT: Duration = Duration::from_millis(50);
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The codecs of a client, in encoding order.
 #[derive(Clone, Default)]
@@ -92,6 +99,33 @@ impl Codecs {
     }
 }
 
+/// Repeats [`Codecs::encode`] or [`Codecs::decode`] while it fails, for up to `total`. They leave
+/// their message unchanged if they fail.
+pub(crate) async fn retry_codecs(
+    total: Duration,
+    mut apply: impl FnMut() -> Result<(), CodecError>,
+) -> Result<(), CodecError> {
+    let mut retrying = None;
+    loop {
+        let Err(error) = apply() else { return Ok(()) };
+        let (began, backoff) =
+            retrying.get_or_insert_with(|| (Instant::now(), Backoff::new(FIRST_WAIT, WAIT_MAX)));
+        if began.elapsed() >= total {
+            return Err(error);
+        }
+        tokio::time::sleep(backoff.wait()).await;
+    }
+}
+
+/// Exempts the message of a failure from the codecs. It must not quote any user data.
+pub(crate) fn in_clear(failure: Failure) -> Failure {
+    let attributes =
+        EncodedAttributes { message: failure.message.clone(), stack_trace: String::new() };
+    let mut attributes = encode(&attributes).expect("strings are valid JSON");
+    attributes.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
+    Failure { encoded_attributes: Some(attributes), ..failure }
+}
+
 fn decode_failure(failure: &mut Failure) -> Result<(), CodecError> {
     if let Some(attributes) = failure.encoded_attributes.take() {
         let attributes: EncodedAttributes = decode(&attributes)?;
@@ -155,5 +189,29 @@ mod tests {
         assert_eq!(sent.failure.as_ref().unwrap().message, ENCODED);
         codecs.decode(&mut sent).unwrap();
         assert_eq!(sent, request);
+    }
+
+    #[test]
+    fn a_failure_in_clear_passes_no_codec() {
+        let mut codecs = Codecs::default();
+        codecs.push(Letter(b'a'));
+        let failure = failure::plain("a codec failed", "Codec", true);
+        let mut sent = in_clear(failure.clone());
+        codecs.encode(&mut sent).unwrap();
+        assert_eq!(sent, in_clear(failure.clone()));
+        codecs.decode(&mut sent).unwrap();
+        assert_eq!(sent, failure);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failing_codec_is_retried_for_a_while() {
+        for (failures, succeeds) in [(0, true), (3, true), (100, false)] {
+            let mut calls = 0;
+            let apply = || {
+                calls += 1;
+                if calls > failures { Ok(()) } else { Err(CodecError::Payload("503".into())) }
+            };
+            assert_eq!(retry_codecs(CODEC_RETRY_MIN, apply).await.is_ok(), succeeds);
+        }
     }
 }

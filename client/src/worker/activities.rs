@@ -13,11 +13,13 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use super::heartbeat;
+use super::leases::Hold;
 use super::problems::unknown_activity;
 use super::publishing;
 use super::shared::{Phase, Shared};
 use crate::activity::{Acx, HeartbeatState, Outbox, Outcome, Task};
 use crate::client::{Plan, rpc};
+use crate::codec;
 use crate::error::ClientError;
 use crate::failure;
 use crate::time::{from_wire, timestamp_to_system};
@@ -26,6 +28,8 @@ use crate::time::{from_wire, timestamp_to_system};
 /// the activity.
 const REPORT_TOTAL: Duration = Duration::from_secs(120);
 const REPORT_ATTEMPT: Duration = Duration::from_secs(5);
+/// The time for which a result waits for a failing codec.
+const REPORT_ENCODING: Duration = Duration::from_secs(10);
 /// Maximum time for which flow control delays a result.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
@@ -33,6 +37,7 @@ pub(super) async fn handle(
     shared: Arc<Shared>,
     polled: PollActivityTaskQueueResponse,
     slot: OwnedSemaphorePermit,
+    hold: Hold,
 ) {
     let task = to_task(&polled);
     let heartbeats = HeartbeatState::new();
@@ -63,7 +68,7 @@ pub(super) async fn handle(
     let is_recorded = report(&shared, &polled, outcome, details).await;
 
     // Only the credits are held until the result has left the buffer.
-    drop(slot);
+    drop((slot, hold));
     drop(polled);
     if is_recorded && credits.is_some() {
         window.flushed().await;
@@ -155,6 +160,7 @@ async fn run(
 
     let attempt = async {
         let outcome = tokio::select! {
+            biased;
             joined = &mut running => Some(match joined {
                 Ok(outcome) => outcome,
                 Err(error) => {
@@ -173,8 +179,14 @@ async fn run(
             }
             () = heartbeats.wait_for_async_completion() => {
                 reports.0.abort();
-                reporter.leave_open(task.last_details.clone()).await;
+                tokio::select! {
+                    () = reporter.leave_open(task.last_details.clone()) => {}
+                    () = expires(timeout) => {}
+                }
                 None
+            }
+            () = shared.reached(Phase::HandingBack) => {
+                Some(Outcome::Failed(Box::new(failure::handed_back())))
             }
         };
 
@@ -215,7 +227,7 @@ async fn report(
     let namespace = shared.client.namespace().to_owned();
     let identity = shared.client.pool.identity.clone();
     let task_token = polled.task_token.clone();
-    let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
+    let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL).encoding_within(REPORT_ENCODING);
     let pool = &shared.client.pool;
 
     let reported = match outcome {
@@ -257,13 +269,27 @@ async fn report(
     let Err(error) = reported else { return true };
     let name = polled.activity_type.as_ref().map_or("", |kind| &kind.name);
     shared.problems.request_failed("report the outcome of activity", name, &error);
-    if !error.is_too_large() {
+    let outcome = if error.is_too_large() {
+        let message = format!("the outcome of the activity is too large to report: {error}");
+        Outcome::Failed(Box::new(failure::plain(message, "TooLarge", false)))
+    } else if matches!(error, ClientError::Codec(_)) {
+        codec_failed("encode the outcome")
+    } else {
         return false;
-    }
+    };
+    Box::pin(report(shared, polled, outcome, None)).await
+}
 
-    let message = format!("the outcome of the activity is too large to report: {error}");
-    let failure = Box::new(failure::plain(message, "TooLarge", false));
-    Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await
+/// Fails the attempt of a task that the codecs cannot decode. Its retry may reach a worker that has
+/// the key.
+pub(super) async fn fail_undecodable(shared: &Shared, polled: &PollActivityTaskQueueResponse) {
+    report(shared, polled, codec_failed("decode the task"), None).await;
+}
+
+/// A failure that needs no codec. It omits the codec's error, which may quote user data.
+fn codec_failed(action: &str) -> Outcome {
+    let message = format!("a payload codec of the worker failed to {action}; see the worker's log");
+    Outcome::Failed(Box::new(codec::in_clear(failure::plain(message, "Codec", true))))
 }
 
 /// The entity that a report is about, by which a proxy may route it.

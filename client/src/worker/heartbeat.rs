@@ -4,7 +4,6 @@
 //! that, the latest details are sent at most once per interval, derived from the heartbeat timeout.
 //! The response delivers cancellation.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,17 @@ use crate::client::{Plan, rpc};
 const INTERVAL_FRACTION: f64 = 0.4;
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// The pause before an attempt is marked as left open again.
+const LEAVE_OPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The outcome of a heartbeat.
+#[derive(PartialEq)]
+enum Sent {
+    Recorded,
+    Failed,
+    /// The attempt no longer exists.
+    Gone,
+}
 
 #[derive(Clone)]
 pub(super) struct Reporter {
@@ -42,10 +52,14 @@ impl Reporter {
     }
 
     /// Records that the attempt no longer depends on this process. `earlier` are the previous
-    /// attempt's details.
+    /// attempt's details. It retries without a limit, since the server would otherwise take the
+    /// attempt for lost.
     pub(super) async fn leave_open(&self, earlier: Option<Payloads>) {
         let details = self.heartbeats.details.borrow().clone().or(earlier).unwrap_or_default();
-        let _ = self.send(Some(crate::codec::mark_left_open(details)), Duration::ZERO).await;
+        let marked = crate::codec::mark_left_open(details);
+        while self.send(Some(marked.clone()), Duration::ZERO).await == Sent::Failed {
+            tokio::time::sleep(LEAVE_OPEN_PAUSE).await;
+        }
     }
 
     /// Sends heartbeats until the server reports that the attempt no longer exists.
@@ -63,14 +77,14 @@ impl Reporter {
 
         while details.changed().await.is_ok() {
             let latest = details.borrow_and_update().clone();
-            if self.send(latest, interval).await.is_break() {
+            if self.send(latest, interval).await == Sent::Gone {
                 return;
             }
             tokio::time::sleep(interval).await;
         }
     }
 
-    async fn send(&self, details: Option<Payloads>, interval: Duration) -> ControlFlow<()> {
+    async fn send(&self, details: Option<Payloads>, interval: Duration) -> Sent {
         let request = RecordActivityTaskHeartbeatRequest {
             task_token: self.task_token.clone(),
             details,
@@ -90,14 +104,14 @@ impl Reporter {
             Ok(_) => {}
             Err(error) if error.code() == Some(Code::NotFound) => {
                 self.heartbeats.set_stop(Stop::Gone);
-                return ControlFlow::Break(());
+                return Sent::Gone;
             }
-            Err(error) => self.shared.problems.request_failed(
-                "record a heartbeat of activity",
-                &self.name,
-                &error,
-            ),
+            Err(error) => {
+                let problems = &self.shared.problems;
+                problems.request_failed("record a heartbeat of activity", &self.name, &error);
+                return Sent::Failed;
+            }
         }
-        ControlFlow::Continue(())
+        Sent::Recorded
     }
 }

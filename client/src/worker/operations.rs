@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::registry::{Operation, Started};
-use super::shared::Shared;
+use super::shared::{Phase, Shared};
 use crate::Severity;
 use crate::client::{Client, Plan, rpc};
 use crate::codec::{self, Argument};
@@ -138,6 +138,15 @@ pub(super) async fn handle(
             }
             None => {
                 Err(rejection("NOT_IMPLEMENTED", "this worker does not support this request type"))
+            }
+        }
+    };
+    let handling = async {
+        tokio::select! {
+            biased;
+            outcome = handling => outcome,
+            () = shared.reached(Phase::HandingBack) => {
+                Err(rejection("UNAVAILABLE", &failure::handed_back().message))
             }
         }
     };

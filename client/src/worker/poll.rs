@@ -17,6 +17,7 @@ use prost::Name;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Request, Response, Status};
 
+use super::leases::Hold;
 use super::scaling::Scaling;
 use super::shared::{Phase, Shared, Slots};
 use super::{
@@ -25,6 +26,7 @@ use super::{
 };
 use crate::Severity;
 use crate::client::Route;
+use crate::codec::{CODEC_RETRY_MIN, retry_codecs};
 use crate::replay::command::to_queue;
 use crate::retry::Backoff;
 
@@ -61,17 +63,29 @@ pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: us
         &shared.workflow_slots,
         &scaling,
         at,
-        |route| {
+        |route, hold| {
             let mut stub = shared.client.pool.stub(route);
-            let request = with_timeout(request.clone());
+            let request = hold.label(with_timeout(request.clone()));
             async move { stub.poll_workflow_task_queue(request).await }
         },
         |task: &PollWorkflowTaskQueueResponse| {
             (task.task_token.is_empty(), task.poller_scaling_decision)
         },
-        |task, slot| shared.spawn(workflow_tasks::handle(Arc::clone(&shared), task, slot)),
+        |task, slot, hold| shared.spawn(workflow_task(Arc::clone(&shared), task, slot, hold)),
     )
     .await;
+}
+
+async fn workflow_task(
+    shared: Arc<Shared>,
+    mut task: PollWorkflowTaskQueueResponse,
+    slot: OwnedSemaphorePermit,
+    hold: Hold,
+) {
+    // Otherwise the server will redeliver the task, possibly to a worker that has the key.
+    if decode(&shared, &mut task).await {
+        workflow_tasks::handle(shared, task, slot, hold).await;
+    }
 }
 
 pub(super) async fn activities(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize) {
@@ -89,17 +103,30 @@ pub(super) async fn activities(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         &shared.activity_slots,
         &scaling,
         at,
-        |route| {
+        |route, hold| {
             let mut stub = shared.client.pool.stub(route);
-            let request = with_timeout(request.clone());
+            let request = hold.label(with_timeout(request.clone()));
             async move { stub.poll_activity_task_queue(request).await }
         },
         |task: &PollActivityTaskQueueResponse| {
             (task.task_token.is_empty(), task.poller_scaling_decision)
         },
-        |task, slot| shared.spawn(activity_tasks::handle(Arc::clone(&shared), task, slot)),
+        |task, slot, hold| shared.spawn(activity_task(Arc::clone(&shared), task, slot, hold)),
     )
     .await;
+}
+
+async fn activity_task(
+    shared: Arc<Shared>,
+    mut task: PollActivityTaskQueueResponse,
+    slot: OwnedSemaphorePermit,
+    hold: Hold,
+) {
+    if decode(&shared, &mut task).await {
+        activity_tasks::handle(shared, task, slot, hold).await;
+    } else {
+        activity_tasks::fail_undecodable(&shared, &task).await;
+    }
 }
 
 pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize) {
@@ -117,7 +144,7 @@ pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         &shared.operation_slots,
         &scaling,
         at,
-        |route| {
+        |route, _| {
             let mut stub = shared.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_nexus_task_queue(request).await }
@@ -125,9 +152,30 @@ pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         |task: &PollNexusTaskQueueResponse| {
             (task.task_token.is_empty(), task.poller_scaling_decision)
         },
-        |task, slot| shared.spawn(operation_tasks::handle(Arc::clone(&shared), task, slot)),
+        |task, slot, _| shared.spawn(operation_task(Arc::clone(&shared), task, slot)),
     )
     .await;
+}
+
+async fn operation_task(
+    shared: Arc<Shared>,
+    mut task: PollNexusTaskQueueResponse,
+    slot: OwnedSemaphorePermit,
+) {
+    // Otherwise the request times out, and its caller repeats it.
+    if decode(&shared, &mut task).await {
+        operation_tasks::handle(shared, task, slot).await;
+    }
+}
+
+/// Returns whether the codecs have decoded the task. It may wait for them, so no poller calls it.
+async fn decode<Task: prost::Message + Name + Default>(shared: &Shared, task: &mut Task) -> bool {
+    let codecs = &shared.client.pool.codecs;
+    let Err(error) = retry_codecs(CODEC_RETRY_MIN, || codecs.decode(&mut *task)).await else {
+        return true;
+    };
+    shared.problems.request_failed("decode a task of task queue", &shared.queue, &error.into());
+    false
 }
 
 async fn run<Task, Polled>(
@@ -135,11 +183,10 @@ async fn run<Task, Polled>(
     slots: &Slots,
     scaling: &Scaling,
     at: usize,
-    poll: impl Fn(&Route) -> Polled,
+    poll: impl Fn(&Route, &Hold) -> Polled,
     inspect: impl Fn(&Task) -> (bool, Option<PollerScalingDecision>),
-    begin: impl Fn(Task, OwnedSemaphorePermit),
+    begin: impl Fn(Task, OwnedSemaphorePermit, Hold),
 ) where
-    Task: prost::Message + Name + Default,
     Polled: Future<Output = Result<Response<Task>, Status>>,
 {
     let route = Route::new(at);
@@ -155,17 +202,19 @@ async fn run<Task, Polled>(
         };
         let Ok(slot) = slot else { return };
 
+        let hold = Hold::begin(shared.leases.as_ref());
         let answer = tokio::select! {
-            answer = tokio::time::timeout(POLL_TIMEOUT, poll(&route)) => answer,
+            answer = tokio::time::timeout(POLL_TIMEOUT, poll(&route, &hold)) => answer,
             () = last_poll(shared) => return,
         };
         let status = match answer {
             Ok(Ok(task)) => {
+                hold.set_answered();
                 if retrying.take().is_some() {
                     tracing::info!(queue = shared.queue, "polling recovered");
                 }
 
-                let mut task = task.into_inner();
+                let task = task.into_inner();
                 let (is_empty, advice) = inspect(&task);
                 let more_pollers = match advice {
                     Some(advice) => advice.poll_request_delta_suggestion,
@@ -174,17 +223,8 @@ async fn run<Task, Polled>(
                 };
                 scaling.advise(more_pollers);
 
-                match shared.client.pool.codecs.decode(&mut task) {
-                    Ok(()) if is_empty => {}
-                    Ok(()) => begin(task, slot),
-                    // The server will redeliver the task, possibly to a worker that has the key.
-                    Err(error) => {
-                        shared.problems.request_failed(
-                            "decode a task of task queue",
-                            &shared.queue,
-                            &error.into(),
-                        );
-                    }
+                if !is_empty {
+                    begin(task, slot, hold);
                 }
                 continue;
             }
@@ -192,7 +232,7 @@ async fn run<Task, Polled>(
             Err(_) => Status::unavailable("the poll timed out"),
         };
 
-        drop(slot);
+        drop((slot, hold));
         if shared.is_stopping() {
             return;
         }

@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::Version;
 use super::flow::Windows;
+use super::leases::Leases;
 use super::problems::Problems;
 use super::registry::Registry;
 use super::threads::ThreadPool;
@@ -21,7 +22,9 @@ pub(super) enum Phase {
     Stopping,
     /// Activities are being cancelled.
     Cancelling,
-    /// Activities are dropped.
+    /// The tasks that still run are dropped and reported as failed, so that they are retried.
+    HandingBack,
+    /// Everything is dropped, without a report.
     Gone,
 }
 
@@ -39,6 +42,8 @@ pub(super) struct Shared {
     pub(super) completes_polls: bool,
     /// The worker's start time, if it sends worker heartbeats.
     pub(super) heartbeats_since: Option<SystemTime>,
+    /// Set if the server grants leases.
+    pub(super) leases: Option<Arc<Leases>>,
     pub(super) threads: ThreadPool,
     pub(super) registry: Registry,
     pub(super) version: Option<Version>,

@@ -8,6 +8,7 @@ use everlog_proto::api::command::v1::Command as WireCommand;
 use everlog_proto::api::common::v1::MeteringMetadata;
 use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
 use everlog_proto::api::enums::v1::{QueryResultType, TaskQueueKind, WorkflowTaskFailedCause};
+use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::query::v1::WorkflowQueryResult;
@@ -21,15 +22,17 @@ use everlog_proto::api::workflowservice::v1::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use tonic::Request;
 
 use super::cache::Handler;
 use super::flow::TaskInFlight;
+use super::leases::Hold;
 use super::locals::Locals;
-use super::shared::Shared;
+use super::shared::{Phase, Shared};
 use super::threads::{Done, Reply, WorkflowJob};
 use super::{Version, activities};
 use crate::Severity;
-use crate::client::{Plan, rpc};
+use crate::client::{Plan, Service, rpc};
 use crate::error::ClientError;
 use crate::failure;
 use crate::interceptor::WorkflowTask;
@@ -49,19 +52,23 @@ const HEARTBEAT_FRACTION: f64 = 0.8;
 /// Maximum number of activities requested for eager execution per workflow task.
 const EAGER_ACTIVITIES_MAX: usize = 3;
 
+/// The task in the response to a completion, and the hold of that call.
+type NextTask = Option<(PollWorkflowTaskQueueResponse, Hold)>;
+
 /// Handles a task, and any follow-up tasks that the server returns in completion responses.
 pub(super) async fn handle(
     shared: Arc<Shared>,
     task: PollWorkflowTaskQueueResponse,
     slot: OwnedSemaphorePermit,
+    hold: Hold,
 ) {
     let mut locals = Locals::new(&shared);
     let handler = Handler::new();
     let run_id = task.workflow_execution.as_ref().map(|run| run.run_id.clone()).unwrap_or_default();
     let in_flight = shared.windows.of(&run_id).begin_task();
 
-    let mut next = Some(task);
-    while let Some(task) = next.take() {
+    let mut next = Some((task, hold));
+    while let Some((task, _hold)) = next.take() {
         next = handle_one(&shared, handler, &in_flight, &mut locals, task).await;
     }
 
@@ -78,7 +85,7 @@ async fn handle_one(
     in_flight: &TaskInFlight,
     locals: &mut Locals,
     mut task: PollWorkflowTaskQueueResponse,
-) -> Option<PollWorkflowTaskQueueResponse> {
+) -> NextTask {
     let received = Instant::now();
     let execution = task.workflow_execution.take().unwrap_or_default();
     let run_id = execution.run_id.clone();
@@ -126,6 +133,12 @@ async fn handle_one(
                 tokio::select! {
                     done = locals.next() => shared.threads.local_done(&run_id, handler, done).await,
                     () = tokio::time::sleep_until(heartbeat) => shared.threads.flush(&run_id, handler).await,
+                    () = shared.reached(Phase::HandingBack) => {
+                        // The one cause that the server does not count as a problem of the workflow.
+                        let cause = WorkflowTaskFailedCause::ForceCloseCommand;
+                        report_failure(shared, &task, &execution, cause, failure::handed_back()).await;
+                        return None;
+                    }
                 }
             }
             Reply::Done(done) => {
@@ -259,7 +272,7 @@ async fn complete(
     execution: &WorkflowExecution,
     done: Done,
     local_retries: u32,
-) -> Option<PollWorkflowTaskQueueResponse> {
+) -> NextTask {
     let stays = !done.closed && !shared.is_stopping();
     let mut messages = done.rejections;
     let (commands, mut eager_slots) = match to_wire_commands(shared, done.commands, &mut messages) {
@@ -308,14 +321,28 @@ async fn complete(
     };
 
     let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
-    match rpc!(shared.client.pool, plan, respond_workflow_task_completed, request) {
+    let hold = Hold::begin(shared.leases.as_ref());
+    let send = |mut stub: Service, request: Request<RespondWorkflowTaskCompletedRequest>| {
+        let request = hold.label(request);
+        async move { stub.respond_workflow_task_completed(request).await }
+    };
+    match shared.client.pool.call(plan, request, send).await {
         Ok(response) => {
+            hold.set_answered();
             for activity in response.activity_tasks {
                 if let Some(slot) = eager_slots.pop() {
-                    shared.spawn(activities::handle(Arc::clone(shared), activity, slot));
+                    shared.spawn(activities::handle(
+                        Arc::clone(shared),
+                        activity,
+                        slot,
+                        hold.clone(),
+                    ));
                 }
             }
-            response.workflow_task.filter(|task| !task.task_token.is_empty())
+            response
+                .workflow_task
+                .filter(|task| !task.task_token.is_empty())
+                .map(|task| (task, hold))
         }
         Err(error) => {
             // The cached run has produced commands that are not in the history, so it must be
@@ -465,10 +492,22 @@ async fn fail(
         TaskError::TooLarge(_) => (WorkflowTaskFailedCause::GrpcMessageTooLarge, "TooLarge"),
         _ => (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, "WorkflowTask"),
     };
+    let failure = failure::plain(error.to_string(), kind, true);
+    report_failure(shared, task, execution, cause, failure).await;
+}
+
+async fn report_failure(
+    shared: &Shared,
+    task: &PollWorkflowTaskQueueResponse,
+    execution: &WorkflowExecution,
+    cause: WorkflowTaskFailedCause,
+    failure: Failure,
+) {
+    let workflow = &execution.workflow_id;
     let request = RespondWorkflowTaskFailedRequest {
         task_token: task.task_token.clone(),
         cause: cause as i32,
-        failure: Some(failure::plain(error.to_string(), kind, true)),
+        failure: Some(failure),
         identity: shared.client.pool.identity.clone(),
         namespace: shared.client.namespace().to_owned(),
         resource_id: format!("workflow:{workflow}"),

@@ -14,12 +14,13 @@
 //! | [`Versioning`] | worker deployments                                         |
 //! | [`Usage`]      | stored bytes, and the largest histories                    |
 //! | [`Waits`]      | the reasons for which work waits                           |
-//! | [`Workers`]    | worker heartbeats and shutdown                             |
+//! | [`Workers`]    | worker heartbeats, leases and shutdown                     |
 //! | [`Visibility`] | lists and counts across all shards                         |
 //! | [`EventLog`]   | the event log of a namespace                               |
 //! | [`Archive`]    | archived runs; implemented by `everlog-server`             |
 
 mod archive;
+mod leases;
 mod load;
 mod matching;
 mod metadata;
@@ -42,12 +43,16 @@ use tonic::Status;
 
 use crate::status;
 
+pub use everlog_engine::sticky::PollAttempt;
+
+pub(crate) use self::leases::PollGroup;
 pub use self::{
     archive::{Archive, ArchivedPage},
+    leases::LocalLeases,
     load::Load,
     matching::{Matching, NexusTaskOutcome, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
-    shards::{HistoryRead, Order, Place, PollAttempt, Shards},
+    shards::{HistoryRead, Order, Place, Shards},
     usage::Usage,
     visibility::{EventLog, LIST_BYTES_MAX, ListKind, ListPage, Visibility},
     waits::Waits,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_engine::{base::limits::Limits, cluster::Namespace};
-use everlog_proto::prost::Message;
+use everlog_proto::{conventions::LEASE_HEADER, prost::Message};
 use everlog_state::base::token::TaskToken;
 use everlog_types::id::NamespaceId;
 use http::{HeaderMap, HeaderName};
@@ -22,6 +22,10 @@ use crate::{
 
 /// A long poll returns this long before the caller's deadline.
 pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
+
+/// The metadata key with which the node that a worker has called passes on that the worker is known
+/// to renew its leases.
+pub(crate) const LEASE_PROVEN: &str = "everlog-lease-proven";
 
 /// The encoded response message, or an error status.
 pub type CallResult = Result<Bytes, Status>;
@@ -81,12 +85,14 @@ const SUPPORTED_FEATURES: HeaderName = HeaderName::from_static("supported-featur
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Headers that handlers read, and that must therefore accompany a forwarded call.
-const FORWARDED_HEADERS: [HeaderName; 5] = [
+const FORWARDED_HEADERS: [HeaderName; 7] = [
     CLIENT_NAME,
     CLIENT_VERSION,
     SUPPORTED_SERVERS,
     SUPPORTED_FEATURES,
     HeaderName::from_static(DELIVERY_ID),
+    HeaderName::from_static(LEASE_HEADER),
+    HeaderName::from_static(LEASE_PROVEN),
 ];
 
 impl Call {

@@ -1,17 +1,14 @@
-//! The way of started tasks from their shard to a worker.
+//! The [deliveries](everlog_engine::delivery) of the calls whose responses may carry tasks.
 //!
-//! A task is recorded as started before its response is sent, and that response can still be lost:
-//! a leader fails, a caller cancels, or the port rejects it for its size. Only the node that the
-//! worker has called knows whether it was sent. So that node begins a [`Delivery`] for each attempt
-//! of such a call, and every start is noted under its id. If the attempt fails, the node abandons
-//! the delivery, and the tasks return to their queues.
+//! The node that the worker has called begins a [`Delivery`] for each attempt of such a call. If the
+//! attempt fails, as when a leader fails, the caller cancels or the port rejects the response for its
+//! size, the delivery is abandoned and its tasks return to their queues.
 //!
 //! An abandoned delivery has reached no worker, so even an activity with a single attempt returns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use everlog_common::random;
 use everlog_state::base::token::DeliveryId;
 use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
@@ -26,8 +23,6 @@ pub(crate) const DELIVERY_ID: &str = "everlog-delivery-id";
 /// A response that may carry tasks has it as an extension, in an [`Arc`].
 pub struct Delivery {
     matching: Arc<dyn Matching>,
-    /// A UUID that begins with `id`.
-    request_id: String,
     id: DeliveryId,
     /// Another node has begun it, and decides about its outcome.
     is_forwarded: bool,
@@ -40,24 +35,13 @@ impl Delivery {
     /// Never pass a client's metadata: with the id, it could return the tasks of others.
     pub(crate) fn begin(matching: Arc<dyn Matching>, forwarded: Option<&MetadataMap>) -> Delivery {
         let named = forwarded.and_then(|metadata| metadata.get(DELIVERY_ID));
-        let named = named.and_then(|id| id.to_str().ok()).filter(|id| DeliveryId::of(id).is_some());
-        let request_id = named.map_or_else(|| random::uuid().to_string(), str::to_owned);
-        let id = DeliveryId::of(&request_id).expect("the length is checked");
-
-        let is_forwarded = named.is_some();
-        if !is_forwarded {
-            matching.begin_delivery(id);
-        }
-        Delivery { matching, request_id, id, is_forwarded, is_sent: AtomicBool::new(false) }
+        let named = named.and_then(|id| id.to_str().ok()).and_then(DeliveryId::of);
+        let id = named.unwrap_or_else(|| matching.begin_delivery());
+        Delivery { matching, id, is_forwarded: named.is_some(), is_sent: AtomicBool::new(false) }
     }
 
     pub(crate) fn id(&self) -> DeliveryId {
         self.id
-    }
-
-    /// The request id of a poll.
-    pub(crate) fn request_id(&self) -> &str {
-        &self.request_id
     }
 
     /// Notes that the response carries the workflow task with this token.
@@ -67,7 +51,7 @@ impl Delivery {
 
     /// Names this delivery in the metadata of a forwarded call.
     pub(crate) fn propagate(&self, metadata: &mut MetadataMap) {
-        metadata.insert(DELIVERY_ID, self.request_id.parse().expect("a UUID is valid metadata"));
+        metadata.insert(DELIVERY_ID, self.id.request_id().parse().expect("it is ASCII"));
     }
 
     /// Sets whether the response has left this node, so that a worker may have its tasks.

@@ -22,6 +22,7 @@ pub mod call;
 pub mod checks;
 pub mod delivery;
 pub mod grpc;
+mod lease;
 pub mod methods;
 pub mod nexus;
 pub mod proto;

@@ -23,12 +23,13 @@ use everlog_types::{
 };
 use everlog_util::backoff::Backoff;
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
     backend::{CallError, Place, Poll, PollAttempt},
     call::Call,
+    checks::version::ON_CORE,
     delivery::Delivery,
     status,
 };
@@ -43,6 +44,12 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// An attempt that lasted this long had reached the leader, so it resets the backoff and the
 /// timeout.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(2);
+/// How long a partitioned node holds the result of an activity from an SDK on Temporal's Core.
+///
+/// Such an SDK drops a result that it cannot retry within 10 s, which quick errors cause after 6 s,
+/// and its lease then keeps the activity started. This way it makes three attempts, and the last
+/// one is open until a load balancer has moved the worker, or its lease has lapsed.
+const RESULT_HELD_FOR: Duration = Duration::from_millis(4500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// Whether a call may be retried when an earlier attempt may have been applied.
@@ -128,12 +135,20 @@ async fn route(
     retry: Retry,
     here: &Here<'_>,
 ) -> Result<Bytes, Status> {
+    let is_partitioned = async {
+        let (began, node) = (Instant::now(), &call.shared.backend.node);
+        node.partitioned().await;
+        if call.operation.starts_with("RespondActivityTask")
+            && ON_CORE.contains(&&*call.client.name)
+        {
+            sleep_until(began + RESULT_HELD_FOR).await;
+            node.partitioned().await;
+        }
+    };
     tokio::select! {
         biased;
         response = retry_loop(call, target, retry, here) => response,
-        () = call.shared.backend.node.partitioned() => {
-            Err(Status::unavailable("this node is partitioned from the cluster, try another one"))
-        }
+        () = is_partitioned => Err(partitioned()),
     }
 }
 
@@ -158,7 +173,7 @@ async fn retry_loop(
             }
         };
 
-        // An attempt that goes nowhere starts no task, so no other node has to hear of its failure.
+        // An attempt that goes nowhere starts no task, so its failure need not be remembered.
         if let Some(slot) = &call.delivery_slot
             && !matches!(place, Place::Unknown)
         {
@@ -284,6 +299,10 @@ impl From<CallError> for RouteError {
             CallError::Lost => RouteError::Lost,
         }
     }
+}
+
+pub(crate) fn partitioned() -> Status {
+    Status::unavailable("this node is partitioned from the cluster, try another one")
 }
 
 fn lost() -> Status {

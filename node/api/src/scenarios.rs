@@ -5,6 +5,7 @@ mod deployments;
 mod external_payloads;
 mod fields;
 mod history;
+mod leases;
 mod long_polls;
 mod namespaces;
 mod reads;

@@ -101,11 +101,13 @@ pub struct Fake {
     pub is_slow: bool,
     pub disk_level: DiskLevel,
     pub is_low_on_memory: bool,
+    pub is_partitioned: bool,
     /// The history of every run: one list of event ids per row.
     pub rows: Vec<Vec<i64>>,
     pub task: Option<WorkflowTaskReply>,
     pub polls: Mutex<Vec<Poll>>,
     pub abandoned: Mutex<Vec<DeliveryId>>,
+    pub leases: LocalLeases,
     pub deployments: Mutex<Vec<Arc<DeploymentState>>>,
     pub queries: Mutex<Vec<String>>,
     /// Changed by the engine's own state machine, without a log.
@@ -133,10 +135,12 @@ impl Default for Fake {
             is_slow: false,
             disk_level: DiskLevel::Enough,
             is_low_on_memory: false,
+            is_partitioned: false,
             rows: Vec::new(),
             task: None,
             polls: Mutex::default(),
             abandoned: Mutex::default(),
+            leases: LocalLeases::default(),
             deployments: Mutex::default(),
             queries: Mutex::default(),
             cluster: Mutex::new(cluster),
@@ -337,6 +341,12 @@ impl LocalNode for Fake {
         Time(1_800_000_000_000_000_000)
     }
 
+    async fn partitioned(&self) {
+        if !self.is_partitioned {
+            std::future::pending().await
+        }
+    }
+
     fn admission_queue(&self) -> everlog_admission::AdmissionQueue {
         everlog_admission::AdmissionQueue::new(1)
     }
@@ -491,7 +501,10 @@ impl Matching for Fake {
         pending().await
     }
 
-    fn begin_delivery(&self, _: DeliveryId) {}
+    fn begin_delivery(&self) -> DeliveryId {
+        let number = everlog_common::random::seed() % DeliveryId::NUMBERS;
+        DeliveryId { origin: NodeId::new(1), number }
+    }
 
     fn add_to_delivery(&self, _: DeliveryId, _: &[u8]) {}
 
@@ -500,6 +513,8 @@ impl Matching for Fake {
     fn abandon_delivery(&self, id: DeliveryId) {
         self.abandoned.lock().push(id);
     }
+
+    fn report_unreadable_task(&self, _: &RunKey) {}
 
     async fn respond_nexus_task(&self, _: &NamespaceId, _: u64, _: NexusTaskOutcome) -> bool {
         false
@@ -654,6 +669,10 @@ impl Workers for Fake {
     }
 
     async fn shutdown_worker(&self, _: WorkerShutdown) {}
+
+    fn leases(&self) -> &LocalLeases {
+        &self.leases
+    }
 }
 
 #[tonic::async_trait]

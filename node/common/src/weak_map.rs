@@ -16,6 +16,10 @@ impl<T> Default for WeakMap<T> {
 }
 
 impl<T> WeakMap<T> {
+    pub fn get(&self, key: &str) -> Option<Arc<T>> {
+        self.0.lock().get(key)?.upgrade()
+    }
+
     pub fn get_or_create(&self, key: &str, create: impl FnOnce() -> T) -> Arc<T> {
         let mut values = self.0.lock();
         if let Some(value) = values.get(key).and_then(Weak::upgrade) {

@@ -113,12 +113,16 @@ fn samples_of_earlier_formats() {
 
     for directory in [path!("format-22"), path!("format-23")] {
         read_golden(&format!("{directory}/cluster-records-1.bin"), decode_records);
+    }
+    for directory in [path!("format-22"), path!("format-23"), path!("format-24")] {
         read_golden(&format!("{directory}/draft-command-1.bin"), DraftCommand::decode);
         read_golden(&format!("{directory}/entry-1.bin"), Entry::decode);
         read_golden(&format!("{directory}/execution-1.bin"), Execution::decode);
     }
     read_golden(path!("format-22/event-log-command-1.bin"), event_log::EventLogCommand::decode);
     read_golden(path!("format-23/quarantine-command-1.bin"), QuarantineCommand::decode);
+    read_golden(path!("format-24/standalone-1.bin"), Standalone::decode);
+    read_golden(path!("format-24/task-token-1.bin"), TaskToken::decode);
 }
 
 #[test]

@@ -11,15 +11,18 @@
 
 pub mod base;
 pub mod cluster;
+pub mod delivery;
 pub mod deployment;
 pub mod derived;
 pub mod entity;
 #[cfg(test)]
 mod golden;
+pub mod lease;
 pub mod queue;
 pub mod schedule;
 pub mod shard;
 pub mod standalone;
+pub mod sticky;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod typed;

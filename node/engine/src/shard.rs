@@ -9,7 +9,8 @@
 //! are decided together into the next batch (group commit), so a thousand signals to one workflow
 //! need only a few commits. A reply that depends on a change is sent after the commit. A read-only
 //! reply is sent after a read index has confirmed leadership, which makes it linearizable. Apart
-//! from the log and the tables, all state is soft and is dropped with leadership.
+//! from the log and the tables, all state is soft and is dropped with leadership. Before a planned
+//! change, the leader commits the starts of its tasks ([`Input::HandOver`]).
 
 mod actors;
 mod backlogs;
@@ -46,13 +47,14 @@ use everlog_types::{
 use self::{
     actors::{Actor, Actors},
     backlogs::{Backlogs, OFFERED_BYTES_DEFAULT, Source},
-    pending_scan::PendingScan,
+    pending_scan::{PendingRun, PendingScan},
     proposer::Proposer,
     schedule::Inbound,
     workflow::Workflow,
 };
 use crate::{
     entity::{Entity, EntityRequest},
+    lease::LeaseChange,
     schedule::outbound::{OutboundReply, OutboundRequest},
     standalone::{Kind, StandaloneKey},
     workflow::{message::Message, reply::Reply},
@@ -86,6 +88,9 @@ pub enum Input {
         seed: u64,
     },
     StepDown,
+    /// Prepares a planned leader change. Until it steps down, the shard rejects requests and fires
+    /// no timers. It decides the requests that wait, and then commits the starts of its tasks.
+    HandOver,
     Request {
         call: Call,
         request: EntityRequest,
@@ -161,6 +166,8 @@ pub enum Output {
     Offer(Offer),
     /// A notice for the queue of this task.
     Notify(Offer, Notice),
+    /// A change for the node's [`Holders`](crate::lease::Holders).
+    Lease(LeaseChange),
     /// A message for another entity. Its outcome comes back as `Request::Delivered`.
     Send(Box<Message>),
     /// A schedule's request to a workflow in any shard. The reply comes back as
@@ -195,6 +202,14 @@ macro_rules! kinds {
 
             fn end_tick(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
                 $(self.$actors.end_tick(now, reader, proposer);)*
+            }
+
+            fn decide(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
+                $(self.$actors.decide(now, reader, proposer);)*
+            }
+
+            fn is_ready(&self) -> bool {
+                $(self.$actors.is_ready())||*
             }
 
             fn deciding(&self) -> Option<Entity> {
@@ -313,6 +328,17 @@ impl Shard {
         self.proposer.is_leader()
     }
 
+    pub fn is_handing_over(&self) -> bool {
+        self.proposer.is_handing_over
+    }
+
+    /// Whether a leader change could repeat a task or leave the outcome of a call open. That holds
+    /// for a leader until it has finished a hand-over.
+    pub fn has_soft_state(&self) -> bool {
+        self.is_leader()
+            && (!self.is_handing_over() || self.proposer.is_waiting() || self.kinds.is_ready())
+    }
+
     /// The number of workflows in memory.
     pub fn actors(&self) -> usize {
         self.kinds.workflows.len()
@@ -367,6 +393,12 @@ impl Shard {
         match input {
             Input::BecomeLeader { term, seed } => self.become_leader(term, seed),
             Input::StepDown => self.step_down(),
+            Input::HandOver if !proposer.is_leader() || proposer.is_handing_over => {}
+            Input::HandOver => {
+                proposer.is_handing_over = true;
+                self.kinds.workflows.flush(now, proposer);
+                self.kinds.standalones.flush(now, proposer);
+            }
             Input::Request { call, request } => {
                 self.kinds.request(now, call, request, reader, proposer)
             }
@@ -427,11 +459,23 @@ impl Shard {
         if !self.is_leader() {
             return;
         }
+        if self.is_handing_over() {
+            self.kinds.decide(now, reader, &mut self.proposer);
+            return self.proposer.end_tick();
+        }
 
         self.find_timers(now, reader);
         let proposer = &mut self.proposer;
-        for run in self.takeover.next_page(TAKEOVER_PAGE_RUNS, reader) {
-            self.kinds.workflows.take_over(now, &run.workflow, &run.run_id, reader, proposer);
+        for pending in self.takeover.next_page(TAKEOVER_PAGE_RUNS, reader) {
+            let Kinds { workflows, standalones, .. } = &mut self.kinds;
+            match pending {
+                PendingRun::Workflow(run) => {
+                    workflows.take_over(now, &run.workflow, &run.run_id, reader, proposer)
+                }
+                PendingRun::Standalone(run) => {
+                    standalones.take_over(now, &run.key(), &run.run.run_id, reader, proposer)
+                }
+            }
         }
         self.kinds.workflows.wake_after_clock_jump(now, &mut self.unseen, reader, proposer);
 
@@ -462,6 +506,9 @@ impl Shard {
     pub fn wake_at(&self) -> Option<Time> {
         if !self.is_leader() {
             return None;
+        }
+        if self.is_handing_over() {
+            return self.kinds.is_ready().then_some(Time(0));
         }
         if self.is_taking_over() || self.proposer.has_task_changes() {
             return Some(Time(0));

@@ -21,7 +21,6 @@ pub mod read;
 pub mod replay;
 pub mod reply;
 pub mod request;
-mod started_task;
 pub mod transaction;
 pub mod versioning;
 

@@ -73,8 +73,9 @@ const IDENTITY: &str = "12345@worker";
 #[test]
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
-    // This includes the three costs that the next test explains.
-    cost.assert_within(Cost { allocations: 250, bytes: 70_000, payload_copies: 6 });
+    // This includes the three costs that the next test explains. About 8 more put the start of the
+    // workflow task into its token, so that the next leader can accept its completion.
+    cost.assert_within(Cost { allocations: 258, bytes: 73_000, payload_copies: 6 });
 }
 
 #[test]
@@ -90,7 +91,8 @@ fn an_activity_step_on_a_follower() {
     //   Otherwise each step would rewrite the payloads of all pending activities.
     // - About 2 rewrite the footprint of a growing run, which records its derived rows.
     // - About 3 check the watermark of the wake-up rows, which spares a new leader their scan.
-    cost.assert_within(Cost { allocations: 125, bytes: 32_200, payload_copies: 4 });
+    // The bytes include the space for a lease in an activity, and for a recorded start in the run.
+    cost.assert_within(Cost { allocations: 125, bytes: 32_600, payload_copies: 4 });
 }
 
 #[test]
@@ -101,8 +103,9 @@ fn a_query() {
         leader.call(Request::Signal(Box::default()));
         counted
     });
-    // The bytes include two fields of a waiting query that keep shared queries fresh and fair.
-    cost.assert_within(Cost { allocations: 70, bytes: 18_000, payload_copies: 3 });
+    // The bytes include two fields of a waiting query that keep shared queries fresh and fair, and
+    // the space for the started task's lease and for what its record needs.
+    cost.assert_within(Cost { allocations: 67, bytes: 18_500, payload_copies: 3 });
 }
 
 /// A leader whose workflow has so many pending activities and timers, and a pending workflow task.
@@ -420,6 +423,7 @@ impl Leader {
                     request_id: UUID.into(),
                     build_id: String::new(),
                     routing: Default::default(),
+                    lease: None,
                 })
             }
             OfferedTask::Activity { scheduled_event_id, attempt, stamp } => {
@@ -433,6 +437,7 @@ impl Leader {
                     build_id: String::new(),
                     control_queue: String::new(),
                     routing: Default::default(),
+                    lease: None,
                 })
             }
             OfferedTask::Query { id, .. } => {

@@ -65,7 +65,7 @@ pub use bootstrap::{
 };
 pub use compare::check_consistency;
 pub use group::{Group, GroupStopped, Leadership};
-pub use leadership::{Target, TransferError};
+pub use leadership::{Gate, Target, TransferError};
 pub use membership::{ChangeError, Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, NotProposed, Proposal, ProposeError};

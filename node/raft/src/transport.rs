@@ -379,6 +379,12 @@ impl Peers {
             || self.peer(node).is_ok_and(|peer| peer.link.up_for(at_least))
     }
 
+    /// Whether the Raft stream to another node is up, and that node has replied to anything within
+    /// this time.
+    pub fn has_replied_within(&self, node: NodeId, within: Duration) -> bool {
+        self.peer(node).is_ok_and(|peer| peer.link.has_replied_within(within))
+    }
+
     /// Resolves when the Raft stream to a node is up. A node without an address is never connected.
     pub async fn connected(&self, node: NodeId) {
         match self.link(node) {
@@ -487,7 +493,11 @@ impl Peers {
             let request = Request::from_parts(metadata, http::Extensions::default(), message);
             async move { connection::peer_client(channel).internal(request).await }
         });
-        Ok(connection::within(timeout, answer).await?.into_inner().payload)
+        let payload = connection::within(timeout, answer).await?.into_inner().payload;
+        if let Ok(peer) = self.peer(node) {
+            peer.link.note_reply();
+        }
+        Ok(payload)
     }
 
     /// Sets the report with which this node answers probes.

@@ -186,8 +186,8 @@ pub struct Services {
     pub handlers: Handlers,
     /// Completes the waiting long polls with empty responses. Called once, on shutdown.
     pub drain: Drain,
-    /// Persists buffered state. Awaited on shutdown, after the last response and while the groups
-    /// still run.
+    /// Persists or passes on buffered and soft state. Awaited on shutdown, after the last response
+    /// and while the groups still run.
     pub flush: BoxFuture<'static, ()>,
     pub tasks: Supervisor<'static>,
 }
@@ -361,7 +361,7 @@ async fn shut_down(
         tracing::warn!("timed out draining connections; closing them");
     }
     if timeout(FLUSH_TIMEOUT, flush).await.is_err() {
-        tracing::warn!("timed out flushing the audit log; some records are lost");
+        tracing::warn!("timed out flushing; audit records may be lost, and tasks may run again");
     }
 
     // On a full disk, the groups would otherwise block on their log.

@@ -14,6 +14,7 @@ pub mod event_log;
 mod gather;
 pub mod history_limit;
 pub mod history_repair;
+pub mod leases;
 pub mod limit_metrics;
 pub mod orphans;
 pub mod quarantine;

@@ -16,13 +16,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{
-        codec::Proto,
+        codec::{self, Proto},
         heap,
         shared::Shared,
         token::{TaskToken, TokenTask},
         trie::{Item, Names, Summary},
     },
     deployment::WorkerVersion,
+    lease::Lease,
     semaphore::{Claim, Stage},
 };
 
@@ -78,6 +79,9 @@ pub struct Activity {
     pub claim: Option<Box<(u32, Claim)>>,
     /// The number of semaphore tickets issued to the activity.
     pub tickets: u32,
+    /// The first attempt of this generation whose lease has lapsed.
+    #[serde(rename = "+first_lapsed_attempt", default, skip_serializing_if = "codec::is_default")]
+    pub first_lapsed_attempt: Option<i32>,
 }
 
 /// The start of an attempt by a worker.
@@ -91,6 +95,12 @@ pub struct ActivityStart {
     /// The worker's queue for worker commands. Empty if it has none, or once it was sent the
     /// command to cancel.
     pub control_queue: String,
+    #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+    pub lease: Option<Lease>,
+    /// The lease itself is kept, because the token has it, and a worker matches a command to cancel
+    /// by that token.
+    #[serde(rename = "+is_lease_released", default, skip_serializing_if = "codec::is_default")]
+    pub is_lease_released: bool,
 }
 
 impl Item for Activity {
@@ -125,7 +135,8 @@ impl Item for Activity {
                 + u8::from(self.is_long_running) * Activity::LONG_RUNNING
                 + u8::from(has_control_queue) * Activity::HAS_CONTROL_QUEUE
                 + u8::from(has_control_queue && self.cancel_requested())
-                    * Activity::AWAITS_CANCEL_COMMAND,
+                    * Activity::AWAITS_CANCEL_COMMAND
+                + u8::from(self.lease().is_some()) * Activity::LEASED,
             names: Names::of(self.id()),
         }
     }
@@ -140,6 +151,7 @@ impl Activity {
     pub const QUEUED_FOR_SLOT: u8 = 16;
     pub const KEEPS_FAILING: u8 = 32;
     pub const LONG_RUNNING: u8 = 64;
+    pub const LEASED: u8 = 128;
 
     /// The time at which the started attempt becomes long-running, unless it is so already.
     pub fn long_running_at(&self) -> Option<Time> {
@@ -185,6 +197,11 @@ impl Activity {
             .filter(|queue| !queue.is_empty())
     }
 
+    /// The lease on the started attempt, unless it is released.
+    pub fn lease(&self) -> Option<Lease> {
+        self.started.as_ref().filter(|start| !start.is_lease_released)?.lease
+    }
+
     /// The token of the started attempt of a workflow's activity.
     pub fn token(&self, run: &RunKey, scheduled_event_id: i64) -> Option<TaskToken> {
         let start = self.started.as_ref()?;
@@ -195,6 +212,7 @@ impl Activity {
             started: start.time,
             request_id: start.request_id.clone(),
             generation: self.generation,
+            lease: start.lease,
         };
         Some(TaskToken { run: run.clone(), task })
     }

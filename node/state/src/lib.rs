@@ -12,6 +12,7 @@ pub mod callback;
 pub mod cluster;
 pub mod deployment;
 pub mod entity;
+pub mod lease;
 pub mod nexus;
 pub mod schedule;
 pub mod semaphore;

@@ -36,7 +36,7 @@ pub fn interleave<T, N: Ord>(items: Vec<T>, namespace_of: impl Fn(&T) -> N) -> V
 }
 
 /// The units of a resource, such as bytes or calls, that each namespace holds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Budget {
     capacity: usize,
     total: usize,

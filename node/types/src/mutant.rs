@@ -21,7 +21,9 @@ mutants! {
     /// The mutants that the simulation of the engine must catch.
     MUTANTS:
     UnseenEventsDroppedAtClose "unseen_events_dropped_at_close" "a run closes with a signal its worker has not seen",
-    StaleTaskTokenAccepted "stale_task_token_accepted" "a task token issued by a former leader is accepted",
+    StaleTaskTokenAccepted "stale_task_token_accepted" "a token is accepted although another worker has its task",
+    OutdatedStartAccepted "outdated_start_accepted" "the start in a token is accepted although the history has changed",
+    RecordedStartLost "recorded_start_lost" "a new leader offers a workflow task whose start is recorded",
     OldAttemptCompletes "old_attempt_completes" "the completion of an attempt that timed out is accepted",
     SignalDedupeLost "signal_dedupe_lost" "a signal that is sent twice with the same request id counts twice",
     ReplyBeforeCommit "reply_before_commit" "the reply is sent before the entry is committed",
@@ -31,7 +33,7 @@ mutants! {
     SecondOpenRun "second_open_run" "a start does not see that the workflow is running",
     ClosedAgain "closed_again" "a closed run can be terminated",
     ReadWithoutBarrier "read_without_barrier" "a leader serves reads without a read index",
-    OnceNotDurable "once_not_durable" "an activity with one attempt is dispatched before its start is durable",
+    OnceNotDurable "once_not_durable" "an attempt with a maximum is dispatched before its start is durable",
     FlushMisordered "flush_misordered" "buffered completions are flushed before their Started events",
     FlushLosesEvent "flush_loses_event" "the first of several buffered events is lost in the flush",
     StartedTaskNeverTimesOut "started_task_never_times_out" "a started workflow task never times out",

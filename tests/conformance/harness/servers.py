@@ -28,8 +28,12 @@ TEMPORAL_SETTINGS = {
     "history.transferProcessorEnsureCloseBeforeDelete": "false",
     "history.visibilityProcessorEnsureCloseBeforeDelete": "false",
 }
-# The defaults of the pinned Temporal, where Everlog has those of 1.33.
-OLDER_DEFAULTS = {"nexusoperation.enableStandalone": "false", "frontend.enableCancelWorkerPollsOnShutdown": "false"}
+# The defaults of the pinned Temporal, where Everlog has those of 1.33, or needs the feature for its leases.
+OLDER_DEFAULTS = {
+    "nexusoperation.enableStandalone": "false",
+    "frontend.enableCancelWorkerPollsOnShutdown": "false",
+    "frontend.WorkerCommandsEnabled": "false",
+}
 # Off by default, and enabled by the same key on both servers. Scripts with `by_default=True` test them disabled.
 SWITCHED_ON = {
     "nexusoperation.enableStandalone": "true",

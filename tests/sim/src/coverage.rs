@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 /// Points that a few hundred seeds must reach.
-const REQUIRED: [&str; 105] = [
+const REQUIRED: [&str; 106] = [
     "an activity waited for a slot",
     "a workflow waited for a slot",
     "a buffered event was flushed",
@@ -110,6 +110,7 @@ const REQUIRED: [&str; 105] = [
     "an entry was committed although its proposer was deposed",
     "an event was buffered",
     "leader changed while a workflow task was held",
+    "the start of a workflow task was recorded",
 ];
 
 #[derive(Clone, Debug, Default)]

@@ -35,6 +35,10 @@ pub struct Records {
     pub results: Vec<ActivityResult>,
     pub executions: Vec<Execution>,
     pub observed: Vec<ObservedHistory>,
+    /// The nonce of each run's workflow task whose start is committed, unless it is speculative.
+    pub recorded_starts: std::collections::BTreeMap<RunKey, u64>,
+    /// The nonces of the workflow tasks that have reached no worker.
+    pub returned_starts: std::collections::BTreeSet<u64>,
 }
 
 /// The outcome of a call as its caller sees it: Jepsen's `ok`, `fail` and `info`.
@@ -143,6 +147,8 @@ fn outcome_text(reply: &UpdateReply) -> Option<String> {
 #[derive(Clone, Debug)]
 pub struct Completion {
     pub run: RunKey,
+    /// From its token.
+    pub nonce: u64,
     /// Sent with a token that had been used before.
     pub spent: bool,
     /// The task was speculative and was discarded: it left no events.
@@ -165,8 +171,8 @@ pub struct ActivityResult {
 pub struct Execution {
     pub run: RunKey,
     pub scheduled_event_id: i64,
-    /// Only one attempt may ever run.
-    pub once: bool,
+    /// The maximum number of attempts that may ever run, or 0 if there is none.
+    pub attempts_max: i32,
 }
 
 /// The history prefix from which a worker computed an accepted completion.

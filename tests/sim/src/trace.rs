@@ -74,9 +74,11 @@ impl Trace {
 
 /// The tokens of a printed event, sorted. Maps inside messages have no fixed order, neither when
 /// printed nor in the encoding from which a history's hash is computed, so that hash is left out.
+/// So are the bytes of task tokens, which have it.
 fn words_of(event: &str) -> Vec<&str> {
-    let mut words: Vec<&str> = event
-        .split(|c: char| !c.is_alphanumeric() && c != '_')
+    let mut words: Vec<&str> = outside(event, "task_token: [", "]")
+        .flat_map(|part| outside(part, "start: b\"", "\" }"))
+        .flat_map(|part| part.split(|c: char| !c.is_alphanumeric() && c != '_'))
         .filter(|word| !word.is_empty())
         .scan("", |before, word| Some((std::mem::replace(before, word), word)))
         .filter(|(before, _)| *before != "history_hash")
@@ -84,4 +86,11 @@ fn words_of(event: &str) -> Vec<&str> {
         .collect();
     words.sort_unstable();
     words
+}
+
+/// The parts of a text that are not between `begin` and the next `end`.
+fn outside<'a>(text: &'a str, begin: &'a str, end: &'a str) -> impl Iterator<Item = &'a str> {
+    let mut parts = text.split(begin);
+    let first = parts.next();
+    first.into_iter().chain(parts.filter_map(move |part| Some(part.split_once(end)?.1)))
 }

@@ -1,8 +1,7 @@
 //! Buffers for the intermediate pages of workflow task completions.
 //!
-//! Pages are soft state on the leader of the workflow's shard, like the started task itself, and
-//! stay encoded until the final page arrives. A worker whose pages are missing then sends them all
-//! again.
+//! Pages are soft state on the leader of the workflow's shard, and stay encoded until the final
+//! page arrives. A worker whose pages are missing then sends them all again.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -214,6 +213,8 @@ mod tests {
             started_event_id: 3,
             attempt: 1,
             nonce: 7,
+            request_id: String::new(),
+            start: Default::default(),
         };
         TaskToken { run: WorkflowKey::new(&namespace.into(), "w").run(run_id), task }
     }

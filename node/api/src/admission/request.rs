@@ -5,6 +5,7 @@ use everlog_proto::{
     api::{
         enums::v1::{CommandType, NamespaceState, TaskQueueType},
         taskqueue::v1::TaskQueue,
+        worker::v1::WorkerHeartbeat,
         workflowservice::v1::*,
     },
     events::v1::{ReadEventsRequest, UpdateEventLogRequest},
@@ -12,6 +13,25 @@ use everlog_proto::{
 };
 
 use super::quota::Growth;
+
+/// The fields of a request that matter for the leases of its worker.
+#[derive(Clone, Copy)]
+pub(crate) enum WorkerCall<'a> {
+    /// A poll for a workflow task or an activity.
+    TaskPoll {
+        control_queue: &'a str,
+        identity: &'a str,
+    },
+    /// The completion of a workflow task, whose response may have tasks.
+    Completion {
+        control_queue: &'a str,
+    },
+    NexusPoll {
+        queue: &'a str,
+        identity: &'a str,
+    },
+    Heartbeat(&'a [WorkerHeartbeat]),
+}
 
 /// The properties that admission needs of a request within a namespace.
 pub(crate) trait ApiRequest: Send + Sync + 'static {
@@ -34,6 +54,10 @@ pub(crate) trait ApiRequest: Send + Sync + 'static {
 
     /// The task queue that the request polls.
     fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
+        None
+    }
+
+    fn worker_call(&self) -> Option<WorkerCall<'_>> {
         None
     }
 
@@ -141,15 +165,24 @@ requests! {
         fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
             Some((TaskQueueType::Workflow, self.task_queue.as_ref()?))
         }
+        fn worker_call(&self) -> Option<WorkerCall<'_>> {
+            Some(WorkerCall::TaskPoll { control_queue: &self.worker_control_task_queue, identity: &self.identity })
+        }
         fn waits(&self) -> bool { true }
     }
     PollActivityTaskQueueRequest {
         fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
             Some((TaskQueueType::Activity, self.task_queue.as_ref()?))
         }
+        fn worker_call(&self) -> Option<WorkerCall<'_>> {
+            Some(WorkerCall::TaskPoll { control_queue: &self.worker_control_task_queue, identity: &self.identity })
+        }
         fn waits(&self) -> bool { true }
     }
     PollNexusTaskQueueRequest {
+        fn worker_call(&self) -> Option<WorkerCall<'_>> {
+            Some(WorkerCall::NexusPoll { queue: &self.task_queue.as_ref()?.name, identity: &self.identity })
+        }
         fn waits(&self) -> bool { true }
     }
     RespondNexusTaskCompletedRequest {
@@ -161,6 +194,9 @@ requests! {
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondWorkflowTaskCompletedRequest {
+        fn worker_call(&self) -> Option<WorkerCall<'_>> {
+            Some(WorkerCall::Completion { control_queue: &self.worker_control_task_queue })
+        }
         fn children(&self) -> usize {
             self.commands.iter().filter(|it| it.command_type() == CommandType::StartChildWorkflowExecution).count()
         }
@@ -271,6 +307,7 @@ requests! {
         fn growth(&self) -> Growth { Growth::None }
     }
     RecordWorkerHeartbeatRequest {
+        fn worker_call(&self) -> Option<WorkerCall<'_>> { Some(WorkerCall::Heartbeat(&self.worker_heartbeat)) }
         fn growth(&self) -> Growth { Growth::None }
     }
     ListWorkersRequest {}

@@ -16,8 +16,11 @@ use everlog_proto::api::{
         PollNexusTaskQueueResponse,
     },
 };
-use everlog_state::base::{codec::Proto, token::DeliveryId};
-use everlog_types::id::NamespaceId;
+use everlog_state::{
+    base::{codec::Proto, token::DeliveryId},
+    lease::Lease,
+};
+use everlog_types::{id::NamespaceId, key::RunKey};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -45,16 +48,20 @@ pub trait Matching: Send + Sync {
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError>;
 
     /// Begins a [delivery](crate::delivery), which must then be finished or abandoned.
-    fn begin_delivery(&self, id: DeliveryId);
+    fn begin_delivery(&self) -> DeliveryId;
 
     /// Notes that a delivery, of this node or another, carries the task with this token.
     fn add_to_delivery(&self, id: DeliveryId, token: &[u8]);
 
-    /// Forgets a delivery whose response has been sent.
+    /// Notes that the response of a delivery has been sent.
     fn finish_delivery(&self, id: DeliveryId);
 
-    /// Returns all tasks of a delivery to their queues, even those that start later.
+    /// Returns all tasks of a delivery to their queues, even those that start later. The attempt of a
+    /// forwarded one must fail.
     fn abandon_delivery(&self, id: DeliveryId);
+
+    /// Reports a workflow task that is left to its timeout, because its history is lost.
+    fn report_unreadable_task(&self, run: &RunKey);
 
     /// Passes a worker's response to the Nexus request `id`. Returns `false` if that request is no
     /// longer waiting.
@@ -102,7 +109,9 @@ pub struct Poll {
     pub worker_instance_key: String,
     /// The worker's queue for worker commands, or empty.
     pub control_queue: String,
-    /// Begins with the id of the poll's [delivery](crate::delivery).
+    /// The lease on the task that the poll gets.
+    pub lease: Option<Lease>,
+    /// Contains the id of the poll's [delivery](crate::delivery).
     pub request_id: String,
     /// Empty if the worker reports none.
     pub build_id: String,

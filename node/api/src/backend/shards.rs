@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everlog_engine::{
     entity::EntityRequest,
+    sticky::PollAttempt,
     workflow::{
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::Reply,
@@ -81,17 +82,6 @@ pub enum Place {
     There(NodeId),
     /// No leader is known.
     Unknown,
-}
-
-/// The way by which a poll has come to look for its queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PollAttempt {
-    /// A worker has called this node.
-    First,
-    /// The same, and an earlier attempt has failed. The host may be dead, or about to stop.
-    Retry,
-    /// Another node takes this one for the queue's host.
-    Forwarded,
 }
 
 /// A range of history rows to read.

@@ -11,7 +11,7 @@ use everlog_state::{base::codec::Proto, deployment::state::PolledQueue};
 use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 
-use super::CallError;
+use super::{CallError, leases::LocalLeases};
 
 /// The workers of the cluster. Each node keeps the heartbeats that it receives in memory; reads
 /// merge all nodes.
@@ -39,6 +39,8 @@ pub trait Workers: Send + Sync {
     /// Completes the worker's polls on all nodes with empty responses, and releases its sticky
     /// queue immediately.
     async fn shutdown_worker(&self, worker: WorkerShutdown);
+
+    fn leases(&self) -> &LocalLeases;
 }
 
 /// Selects workers of a namespace.

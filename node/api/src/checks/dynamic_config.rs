@@ -105,6 +105,12 @@ impl DynamicConfig {
         }
     }
 
+    /// Waits for a change of the settings after which `holds` is true.
+    pub async fn until(&self, holds: impl Fn() -> bool) {
+        let mut changes = self.current.subscribe();
+        while changes.changed().await.is_ok() && !holds() {}
+    }
+
     /// Returns the effective settings of the namespace with this name.
     pub fn settings(&self, namespace: &str) -> Arc<Settings> {
         self.current.borrow().of(namespace).clone()

@@ -26,7 +26,8 @@ use everlog_common::{
 };
 use everlog_engine::cluster::Namespace;
 use everlog_proto::{
-    api::workflowservice::v1::GetWorkflowExecutionHistoryRequest, prost::Message as _,
+    api::workflowservice::v1::GetWorkflowExecutionHistoryRequest, conventions::LEASE_HEADER,
+    prost::Message as _,
 };
 use everlog_types::access::Role;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
@@ -41,6 +42,7 @@ use crate::{
     checks::nesting,
     delivery::DeliverySlot,
     grpc::wire::{self, Encoding},
+    lease,
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     route::ROUTE_TIMEOUT,
     shared::{CallLabels, NoObserver, Observer, Shared},
@@ -107,6 +109,8 @@ impl Api {
         let observed = Observed::new(&*observer, method);
         let call_permits =
             (encoding == Encoding::Gzip).then(|| Remote::of(request.extensions()).call_permits);
+        let confirmation =
+            lease::confirmation(&self.shared.backend, method.operation, request.headers());
         let mut response = match observe(&observed, self.run(&observed, request, encoding)).await {
             Ok(message) => {
                 // A response that waits for its compression counts as unread.
@@ -115,6 +119,10 @@ impl Api {
             }
             Err(status) => return wire::rejection(&status),
         };
+
+        if let Some(confirmation) = confirmation {
+            response.headers_mut().insert(LEASE_HEADER, confirmation);
+        }
 
         // The port may still reject the response.
         if let Some(delivery) = observed.delivery_slot.as_ref().and_then(DeliverySlot::send) {

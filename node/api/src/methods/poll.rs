@@ -25,6 +25,7 @@ use crate::{
     backend::Poll,
     call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
+    lease,
     methods::events,
     route::{RouteError, to_queue},
 };
@@ -68,6 +69,7 @@ pub(crate) async fn workflow_task(
     let poll = Poll {
         build_id,
         deployment,
+        lease: lease::on_workflow_task(&scope, &request.worker_control_task_queue),
         ..poll(
             &mut scope,
             queue,
@@ -86,10 +88,12 @@ pub(crate) async fn workflow_task(
             return Ok(encode(&PollWorkflowTaskQueueResponse::default()));
         };
 
+        let run = task.history.run.clone();
         match events::workflow_task(&scope.call, task).await {
             // A failed poll would make the worker pause, or exit, for all its workflows, and the
             // task would be delivered again in a loop. It times out instead.
             Err(RouteError::Status(status)) if status.code() == Code::DataLoss => {
+                scope.call.shared.backend.matching.report_unreadable_task(&run);
                 Ok(encode(&PollWorkflowTaskQueueResponse::default()))
             }
             response => response,
@@ -132,9 +136,18 @@ pub(crate) async fn activity_task(
 
     let scope = &scope;
     let poll = &poll;
+    let granted =
+        || lease::on_activities(scope, &request.worker_control_task_queue, [&*queue.name]);
     to_queue(&scope.call, poll, || async move {
-        let task =
-            scope.call.shared.backend.matching.poll_activity_task(attempt(scope, poll)).await?;
+        let (shared, lease) = (&scope.call.shared, granted());
+        let polling =
+            shared.backend.matching.poll_activity_task(Poll { lease, ..attempt(scope, poll) });
+        let task = tokio::select! {
+            biased;
+            task = polling => task?,
+            // The poll is repeated, so that a change of the setting applies to the very next task.
+            () = shared.dynamic.until(|| granted() != lease) => return Err(RouteError::Lost),
+        };
         let Some(mut task) = task else {
             return Ok(encode(&PollActivityTaskQueueResponse::default()));
         };
@@ -264,8 +277,9 @@ fn poll(
         sticky: is_sticky && kind == TaskQueueType::Workflow,
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
-        worker_instance_key: worker_instance_key.to_owned(),
+        worker_instance_key: lease::shutdown_key(scope, &queue.name, worker_instance_key),
         control_queue: String::new(),
+        lease: None,
         request_id: String::new(),
         build_id: String::new(),
         deployment: None,
@@ -281,7 +295,7 @@ fn poll(
 /// attempts return to their queues.
 fn attempt(scope: &Scope, poll: &Poll) -> Poll {
     let delivery = scope.call.delivery().expect("a poll that is being routed has a delivery");
-    Poll { request_id: delivery.request_id().to_owned(), ..poll.clone() }
+    Poll { request_id: delivery.id().request_id(), ..poll.clone() }
 }
 
 #[allow(deprecated)]

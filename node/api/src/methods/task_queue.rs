@@ -20,6 +20,7 @@ use crate::{
     backend::{Place, WorkerShutdown},
     call::{CallResult, Scope, encode},
     checks::validate,
+    lease,
     route::{Retry, to_leader, to_sticky_host},
 };
 
@@ -121,6 +122,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
     if let Some(last) = &request.worker_heartbeat {
         super::worker::record_heartbeats(&scope, std::slice::from_ref(last));
     }
+    lease::observe_shutdown(&scope, &request);
 
     let cancels_polls =
         scope.call.client.has_polls_completed_on_shutdown(&shared.api(&scope.namespace.name));
@@ -128,7 +130,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
         namespace_id: scope.namespace.id.clone(),
         sticky_queue: request.sticky_task_queue,
         worker_instance_key: if cancels_polls {
-            request.worker_instance_key
+            lease::shutdown_key(&scope, &request.task_queue, &request.worker_instance_key)
         } else {
             String::new()
         },

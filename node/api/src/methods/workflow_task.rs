@@ -32,6 +32,7 @@ use crate::{
     backend::DiskLevel,
     call::{CallResult, Scope, encode},
     checks::validate,
+    lease,
     methods::{events, poll, query, search_attributes, system_endpoint, workflow::call_local},
     replay,
     route::{Retry, RouteError, to_leader},
@@ -70,8 +71,6 @@ pub(crate) async fn completed(
         ));
     }
 
-    request.worker_control_task_queue =
-        poll::control_queue(&scope, &request.worker_control_task_queue);
     // At the hard limit of the quota or of the disks, a worker gets no further task.
     request.return_new_workflow_task &=
         !scope.call.shared.admission.quotas.is_full(&scope.namespace)
@@ -84,8 +83,8 @@ pub(crate) async fn completed(
     }
 
     let namespaces = prepare_commands(scope, &mut request)?;
-    // Not idempotent: a retry finds the task gone and gets `NOT_FOUND`, after which the worker
-    // moves on.
+    // Not idempotent: a retry finds the task gone and normally gets `NOT_FOUND`, after which the
+    // worker moves on.
     to_leader(
         &scope.call,
         scope.namespace_id(),
@@ -111,7 +110,22 @@ fn prepare_commands(
             namespaces.rejected_attributes.insert(index, status.message().to_owned());
         }
     }
+
+    let control_queue = &request.worker_control_task_queue;
+    namespaces.lease = lease::on_workflow_task(scope, control_queue);
+    namespaces.activity_lease = lease::on_activities(scope, control_queue, eager_queues(request));
+    request.worker_control_task_queue = poll::control_queue(scope, control_queue);
     Ok(namespaces)
+}
+
+/// The task queues of the activities that the worker offers to run eagerly.
+fn eager_queues(request: &RespondWorkflowTaskCompletedRequest) -> impl Iterator<Item = &str> {
+    request.commands.iter().filter_map(|command| match &command.attributes {
+        Some(Attributes::ScheduleActivityTaskCommandAttributes(a)) if a.request_eager_execution => {
+            Some(a.task_queue.as_ref().map_or("", |queue| &queue.name))
+        }
+        _ => None,
+    })
 }
 
 /// Completes a task in a shard that this node leads.

@@ -33,8 +33,14 @@ pub(super) fn start() -> StartWorkflowExecutionRequest {
 }
 
 fn workflow_token(namespace_id: &str) -> Vec<u8> {
-    let task =
-        TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 7 };
+    let task = TokenTask::Workflow {
+        scheduled_event_id: 2,
+        started_event_id: 3,
+        attempt: 1,
+        nonce: 7,
+        request_id: String::new(),
+        start: Default::default(),
+    };
     signed(&TaskToken { run: WorkflowKey::new(&namespace_id.into(), "w").run(RUN_ID), task })
 }
 

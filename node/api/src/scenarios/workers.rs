@@ -149,6 +149,8 @@ async fn a_completion_response_carries_the_next_task() {
             started_event_id: 3,
             attempt: 1,
             nonce: 1,
+            request_id: String::new(),
+            start: Default::default(),
         },
     };
     let request =
@@ -173,6 +175,8 @@ async fn a_workflow_task_heartbeat_timeout_is_not_found() {
             started_event_id: 3,
             attempt: 1,
             nonce: 1,
+            request_id: String::new(),
+            start: Default::default(),
         },
     };
     let request =
@@ -229,6 +233,7 @@ async fn an_activity_failure_must_be_an_application_failure() {
             started: Default::default(),
             request_id: "r".into(),
             generation: 0,
+            lease: None,
         },
     };
     let request = RespondActivityTaskFailedRequest {

@@ -57,6 +57,8 @@ mod quarantine;
 #[cfg(feature = "full")]
 mod repair;
 #[cfg(feature = "full")]
+mod repeats;
+#[cfg(feature = "full")]
 mod restart;
 #[cfg(feature = "full")]
 mod retention;

@@ -18,9 +18,8 @@ const EXPECTED: [&str; 6] = [
     NOT_PROCESSED,
     // From the client library, for a call that was not yet sent when the connection closed.
     "Cancelled: operation was canceled",
-    // The old leader dispatched the task without persisting that. It is dispatched again.
+    // Completions that were retried because the first reply was lost.
     "NotFound: Workflow task not found",
-    // A completion that was retried because the first reply was lost.
     "NotFound: invalid activityID",
     // The same for a task that closed its workflow. The checker notices a wrongly rejected signal.
     "NotFound: workflow execution already completed",

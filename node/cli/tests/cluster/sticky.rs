@@ -32,7 +32,7 @@ const STEPS: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest deadline that a poll may have, and some time for its way.
 const SHORT_POLL: Duration = Duration::from_millis(2_500);
-/// `REFRESH_AFTER` of `node/runtime/src/drivers/matching/sticky.rs`, in seconds.
+/// `REFRESH_AFTER` of `node/engine/src/sticky.rs`, in seconds.
 const REFRESH_SECONDS: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,6 +10,7 @@ mod clients;
 mod embedded;
 mod family;
 mod harness;
+mod interrupted;
 mod killed;
 mod releases;
 mod runs;

@@ -71,7 +71,7 @@ pub struct Outcome {
     pub deployments: Vec<Arc<DeploymentState>>,
     pub quarantined: Vec<Quarantine>,
     pub cleared: Vec<Entity>,
-    /// See [`Part::started_activities`].
+    /// See [`Part::started_tasks`].
     pub started: Vec<TaskToken>,
 }
 
@@ -108,8 +108,7 @@ pub fn apply(
                 Some(part) => part,
                 None => &Part::decode(body)?,
             };
-            apply_part(rows, part, logged_at)
-                .map(|deployments| (deployments, part.started_activities()))
+            apply_part(rows, part, logged_at).map(|deployments| (deployments, part.started_tasks()))
         };
         match rows.attempt(|rows| catch_panic(|| apply(rows))) {
             Ok((deployments, started)) => {

@@ -9,6 +9,7 @@ use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities, deployment::v1::WorkerDeploymentOptions,
     taskqueue::v1::PollerInfo,
 };
+use everlog_state::lease::Lease;
 use everlog_types::time::Time;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ pub struct Poller {
     pub worker_instance_key: String,
     /// The worker's queue for worker commands, or empty.
     pub control_queue: String,
+    /// The lease on the task that is started for this poll.
+    pub lease: Option<Lease>,
     /// Identifies this poll, which makes starting a task for it idempotent.
     pub request_id: String,
     /// The caller's deadline.

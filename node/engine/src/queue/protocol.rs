@@ -88,6 +88,7 @@ impl Match {
                     request_id,
                     build_id,
                     routing,
+                    lease: poller.lease,
                 })
             }
             OfferedTask::Activity { scheduled_event_id, attempt, stamp } => {
@@ -101,6 +102,7 @@ impl Match {
                     build_id,
                     control_queue: poller.control_queue.clone(),
                     routing,
+                    lease: poller.lease,
                 })
             }
             OfferedTask::Query { id, .. } | OfferedTask::Nexus { id } => {
@@ -118,6 +120,7 @@ impl Match {
                     control_queue: poller.control_queue.clone(),
                     sdk_name: poller.sdk_name.clone(),
                     sdk_version: poller.sdk_version.clone(),
+                    lease: poller.lease,
                 };
                 return (key, StandaloneRequest::StartActivityTask(take)).into();
             }

@@ -104,6 +104,15 @@ pub(super) trait Actor: Debug + Sized {
     ) {
     }
 
+    /// Adds its soft state to the batch, so that the next leader repeats no task.
+    fn flush(
+        &mut self,
+        _ctx: &DecisionContext<'_>,
+        _batch: &mut Batch<Self::Changes>,
+        _reader: &dyn StateReader,
+    ) {
+    }
+
     fn accepts(_request: &Self::Request) -> Accepted {
         Accepted::WhileActive
     }
@@ -134,9 +143,12 @@ pub(super) trait Actor: Debug + Sized {
         Vec::new()
     }
 
-    /// Reports the stored tasks that have changed since the last call. Called when all decisions
-    /// are committed.
+    /// Reports the stored tasks and the leases that have changed since the last call. Called when
+    /// all decisions are committed.
     fn report_changes(&mut self, _proposer: &mut Proposer) {}
+
+    /// Reports all leases of a run, as they were at the last [`Actor::report_changes`].
+    fn report_leases(&self, _run_id: &str, _proposer: &mut Proposer) {}
 
     /// The memory of its states, if it is cached while idle or can be pinned.
     fn heap_bytes(&self) -> usize {
@@ -233,6 +245,7 @@ enum Waiting<R> {
     /// A request, without a call if it is internal to the shard.
     Request(Option<Call>, R),
     Wake,
+    Flush,
 }
 
 /// An evicted actor that has outstanding offers or messages.
@@ -394,7 +407,7 @@ impl<A: Actor> Actors<A> {
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        if !proposer.is_leader() {
+        if !proposer.is_leader() || proposer.is_handing_over {
             return proposer.reply(call, Err(not_leader()));
         }
 
@@ -481,7 +494,7 @@ impl<A: Actor> Actors<A> {
         self.touch(now, key, proposer);
     }
 
-    /// Loads a run with pending work, and sends its offers and messages.
+    /// Loads a run with pending work, reports its leases, and sends its offers and messages.
     pub(super) fn take_over(
         &mut self,
         now: Time,
@@ -494,8 +507,22 @@ impl<A: Actor> Actors<A> {
             return;
         }
 
-        self.activate(key, reader).actor.load_run(run_id, reader);
+        let actor = &mut self.activate(key, reader).actor;
+        actor.load_run(run_id, reader);
+        actor.report_leases(run_id, proposer);
         self.touch(now, key, proposer);
+    }
+
+    /// Has each actor that may have soft state flush it, after the requests that wait for it.
+    pub(super) fn flush(&mut self, now: Time, proposer: &mut Proposer) {
+        let mut keys = Vec::new();
+        for (key, active) in self.active.iter_mut().filter(|(_, it)| it.idle_since.is_none()) {
+            active.waiting.push_back(Waiting::Flush);
+            keys.push(key.clone());
+        }
+        for key in keys {
+            self.touch(now, &key, proposer);
+        }
     }
 
     /// Decides the waiting requests and due timers.
@@ -511,7 +538,7 @@ impl<A: Actor> Actors<A> {
     }
 
     /// Decides the waiting requests, round-robin over the ready actors.
-    fn decide(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
+    pub(super) fn decide(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
         let mut steps = 0;
         while steps < STEPS_PER_TICK_MAX
             && let Some(key) = self.next_ready()
@@ -751,9 +778,14 @@ impl<A: Actor> Actors<A> {
         !self.due.is_empty() || self.active.values().any(is_busy)
     }
 
+    /// Whether a request can be decided now.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.round.is_empty() || !self.ready.is_empty()
+    }
+
     /// The next time at which there is work to do, if no input arrives before.
     pub(super) fn wake_at(&self) -> Option<Time> {
-        if !self.round.is_empty() || !self.ready.is_empty() || self.has_more_to_wake {
+        if self.is_ready() || self.has_more_to_wake {
             return Some(Time(0));
         }
 
@@ -812,6 +844,7 @@ impl<A: Actor> Active<A> {
                     audit_events.extend(call.zip(event));
                 }
                 Waiting::Wake => self.actor.wake(&ctx, &mut batch, reader),
+                Waiting::Flush => self.actor.flush(&ctx, &mut batch, reader),
             }
         }
 

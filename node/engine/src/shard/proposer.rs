@@ -37,6 +37,7 @@ use crate::{
         outputs::take_next,
     },
     entity::Entity,
+    lease::{LeaseChange, LeasedTask},
     schedule::{ScheduleKey, outbound::OutboundRequest},
     workflow::reply::Reply,
 };
@@ -103,10 +104,12 @@ impl Validate for Record {
                 !is_deeper(&event.bytes, nesting::LEVELS_MAX, &nesting::Unknown)
             }
             Record::Copied(_) | Record::Drafted { .. } => true,
-            // The most frequent internal record contains no API message.
-            Record::Internal(record) => {
-                matches!(record, InternalRecord::Activity(_, ActivityRecord::Started { .. }))
-            }
+            // The most frequent internal records contain no API message.
+            Record::Internal(record) => matches!(
+                record,
+                InternalRecord::Activity(_, ActivityRecord::Started { .. })
+                    | InternalRecord::TaskStarted(_)
+            ),
         }
     }
 }
@@ -142,6 +145,8 @@ pub(super) enum TaskChange {
 pub(super) struct Proposer {
     /// Set while this node is the leader.
     term: Option<u64>,
+    /// Set from [`Input::HandOver`](super::Input::HandOver) until it steps down.
+    pub(super) is_handing_over: bool,
     seed: u64,
     decisions: u64,
     draft: Draft,
@@ -160,6 +165,8 @@ pub(super) struct Proposer {
     /// The calls whose audit events are not committed yet.
     recording: BTreeMap<Call, Recording>,
     task_changes: VecDeque<TaskChange>,
+    /// Whether a lease has been reported in this term.
+    has_leases: bool,
     pub(super) pins: Pins,
     outputs: VecDeque<Output>,
 }
@@ -195,12 +202,16 @@ impl Proposer {
     /// Drops all leader-only state. `calls` and the pending reads get a retryable error.
     pub(super) fn step_down(&mut self, mut calls: Vec<Call>) {
         self.term = None;
+        self.is_handing_over = false;
         self.draft = Draft::default();
         self.proposals.clear();
         self.workflow_calls.clear();
         self.audited.clear();
         self.pins = Pins::default();
         self.task_changes.clear();
+        if std::mem::take(&mut self.has_leases) {
+            self.emit(Output::Lease(LeaseChange::AllDropped));
+        }
 
         let recording = std::mem::take(&mut self.recording).into_iter();
         calls.extend(recording.filter(|(_, it)| it.reply.is_some()).map(|(call, _)| call));
@@ -242,6 +253,16 @@ impl Proposer {
         }
         if let Some(new) = new {
             self.task_changes.push_back(TaskChange::Added(new));
+        }
+    }
+
+    /// Reports that the lease on a task was replaced.
+    pub(super) fn replace_lease(&mut self, old: Option<LeasedTask>, new: Option<LeasedTask>) {
+        if old != new {
+            self.has_leases |= new.is_some();
+            let changes =
+                old.map(LeaseChange::Ended).into_iter().chain(new.map(LeaseChange::Began));
+            self.outputs.extend(changes.map(Output::Lease));
         }
     }
 
@@ -361,6 +382,11 @@ impl Proposer {
             self.reads.insert(self.next_read, std::mem::take(&mut self.reads_of_tick));
             self.emit(Output::ReadIndex { read: self.next_read });
         }
+    }
+
+    /// Whether a proposal or a read index is in flight.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.proposals.is_empty() || !self.reads.is_empty()
     }
 
     pub(super) fn is_in_flight(&self, proposal: u64) -> bool {

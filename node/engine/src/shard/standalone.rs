@@ -33,6 +33,7 @@ use crate::{
         context::DecisionContext,
         dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
     },
+    lease::LeasedTask,
     standalone::{
         Kind, StandaloneKey, activity, callback, control, dedup, operation, progress,
         request::{StandaloneRequest, Until},
@@ -64,6 +65,8 @@ struct Run {
     outgoing: Outgoing,
     /// The task as the backlogs know it.
     task: Option<Offer>,
+    /// The lease as it was last reported.
+    lease: Option<LeasedTask>,
 }
 
 /// A long poll.
@@ -81,6 +84,7 @@ impl Run {
     fn new(state: Arc<standalone::Standalone>) -> Run {
         Run {
             task: activity::stored_task(&state),
+            lease: LeasedTask::of_standalone(&state),
             state,
             soft: Vec::new(),
             soft_since: None,
@@ -155,6 +159,18 @@ impl Actor for Standalone {
         }
     }
 
+    fn flush(
+        &mut self,
+        ctx: &DecisionContext<'_>,
+        batch: &mut Batch<Changes>,
+        _: &dyn StateReader,
+    ) {
+        let soft = self.runs.values().filter(|run| !run.soft.is_empty());
+        for state in soft.map(|run| (*run.state).clone()).collect::<Vec<_>>() {
+            self.keep(Transaction::new(ctx, state), batch);
+        }
+    }
+
     fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<Changes>) -> Option<Part> {
         let mut changes = std::mem::take(&mut batch.changes);
         for change in &mut changes {
@@ -197,7 +213,14 @@ impl Actor for Standalone {
             let is_started =
                 run.state.activity().is_some_and(|body| body.activity.started.is_some());
             proposer.replace_task(old, run.task.clone(), is_started);
+
+            let old = std::mem::replace(&mut run.lease, LeasedTask::of_standalone(&run.state));
+            proposer.replace_lease(old, run.lease.clone());
         }
+    }
+
+    fn report_leases(&self, run_id: &str, proposer: &mut Proposer) {
+        proposer.replace_lease(None, self.runs.get(run_id).and_then(|run| run.lease.clone()));
     }
 
     fn trim(&mut self) -> Option<Time> {
@@ -377,8 +400,7 @@ impl Standalone {
         dedup::remember(&mut tx, request);
         validate(&tx.records)?;
 
-        // The start of an attempt may be lost with the leader, unless the attempt must run at most
-        // once.
+        // The start of an attempt may be lost with the leader, unless it must not run twice.
         let is_soft = matches!(request, StandaloneRequest::StartActivityTask(_))
             && tx.state.activity().is_some_and(|body| {
                 !activity::must_be_durable_before_dispatch(&body.activity)
@@ -511,6 +533,7 @@ fn decide(tx: &mut Transaction<'_>, request: &StandaloneRequest) -> Result<Reply
         }
         StandaloneRequest::CancelCommandSent { .. } => Ok(activity::cancel_command_sent(tx)),
         StandaloneRequest::ReturnActivity(token) => Ok(activity::undo_start(tx, token)),
+        StandaloneRequest::EndLease(request) => Ok(activity::end_lease(tx, request)),
         StandaloneRequest::CompleteActivity { reference, request } => {
             activity::complete(tx, reference, request)
         }

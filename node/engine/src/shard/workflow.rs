@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     base::context::DecisionContext,
+    lease::LeasedTask,
     workflow::{
         clock_rollback,
         decide::time_skipping,
@@ -79,6 +80,8 @@ pub(super) struct Run {
     /// The state at the last [`Actor::report_changes`], and whether a worker had its workflow task.
     reported: Shared<Execution>,
     was_started: bool,
+    /// The lease on its workflow task at that time.
+    reported_lease: Option<LeasedTask>,
 }
 
 /// A long poll on a run's history.
@@ -97,6 +100,7 @@ impl Run {
             offered_on: execution.versioning.clone(),
             reported: execution.clone(),
             was_started: false,
+            reported_lease: LeasedTask::of_workflow_task(&execution, &leader_state),
             execution,
             leader_state,
             soft: Vec::new(),
@@ -121,10 +125,14 @@ impl Run {
         if self.was_started { None } else { pending::stored_workflow_task(&self.reported) }
     }
 
-    /// Reports the changes of the stored tasks, and releases the slots that activities no longer
-    /// claim. Soft records only start tasks, so every task that is reported as waiting has its row.
+    /// Reports the changes of the stored tasks and of the leases, and releases the slots that
+    /// activities no longer claim. Soft records only start tasks, so every task that is reported as
+    /// waiting has its row.
     fn report_changes(&mut self, proposer: &mut Proposer) {
         let after = &self.execution;
+        let lease = LeasedTask::of_workflow_task(after, &self.leader_state);
+        proposer.replace_lease(std::mem::replace(&mut self.reported_lease, lease.clone()), lease);
+
         let is_started = self.leader_state.started.is_some();
         if self.reported.is_same(after) && self.was_started == is_started {
             return;
@@ -142,6 +150,9 @@ impl Run {
                 new,
                 after.activities.get(&id).is_some_and(|it| it.started.is_some()),
             );
+
+            let [old, new] = [&before, after].map(|run| LeasedTask::of_activity(run, id));
+            proposer.replace_lease(old, new);
 
             let [old, new] =
                 [&before, after].map(|run| run.claim_of(Holder::Activity(id)).map(|it| &it.ticket));
@@ -216,7 +227,8 @@ impl Workflow {
     fn load(&mut self, run_id: &str, reader: &dyn StateReader) -> Option<&mut Run> {
         if !self.runs.contains_key(run_id) {
             let execution = reader.execution(&self.key.run(run_id))?;
-            self.runs.insert(run_id.into(), Run::new(execution, LeaderState::default()));
+            let leader_state = LeaderState::restored(&execution);
+            self.runs.insert(run_id.into(), Run::new(execution, leader_state));
         }
         self.runs.get_mut(run_id).map(|run| &mut **run)
     }
@@ -322,6 +334,15 @@ impl Actor for Workflow {
         batch.decide_request(self, None, &Request::Wake, ctx, reader);
     }
 
+    fn flush(
+        &mut self,
+        ctx: &DecisionContext<'_>,
+        batch: &mut Batch<RunChanges>,
+        reader: &dyn StateReader,
+    ) {
+        batch.decide_request(self, None, &Request::Flush, ctx, reader);
+    }
+
     fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<RunChanges>) -> Option<Part> {
         batch.seal(self)
     }
@@ -372,6 +393,14 @@ impl Actor for Workflow {
     fn report_changes(&mut self, proposer: &mut Proposer) {
         for run in self.runs.values_mut() {
             run.report_changes(proposer);
+        }
+    }
+
+    fn report_leases(&self, run_id: &str, proposer: &mut Proposer) {
+        let Some(run) = self.runs.get(run_id) else { return };
+        proposer.replace_lease(None, run.reported_lease.clone());
+        for id in pending::leased_activities(&run.reported) {
+            proposer.replace_lease(None, LeasedTask::of_activity(&run.reported, id));
         }
     }
 

@@ -1,11 +1,12 @@
 //! Standalone activities: their attempts, from start to outcome.
 //!
 //! As for a workflow's activity, the start of an attempt is recorded, but dispatch does not wait
-//! for the commit unless only one attempt is allowed ([`must_be_durable_before_dispatch`]). The
-//! task token proves that the attempt was started.
+//! for the commit unless the attempts are limited ([`must_be_durable_before_dispatch`]). The task
+//! token proves that the attempt was started.
 
 mod describe;
 mod dispatch;
+mod lease;
 mod operations;
 mod options;
 mod respond;
@@ -38,6 +39,7 @@ pub use dispatch::{
     cancel_command, cancel_command_sent, on_semaphore_message, start_task, stored_task, token,
     undo_start,
 };
+pub use lease::end_lease;
 pub use operations::{pause, reset, unpause};
 pub use options::{current as current_options, update as update_options};
 pub(super) use respond::close_as_canceled;

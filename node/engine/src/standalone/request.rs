@@ -8,16 +8,24 @@ use everlog_proto::api::workflowservice::v1::{
     UpdateActivityExecutionOptionsRequest,
 };
 use everlog_state::{
-    base::{codec::Proto, reject::Reject, token::TaskToken},
+    base::{
+        codec::{self, Proto},
+        reject::Reject,
+        token::TaskToken,
+    },
+    lease::Lease,
     semaphore::{Ticket, TicketMessage},
     standalone::state::Status,
 };
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
-use crate::workflow::nexus::{
-    self, PendingCall,
-    callback::{Completion, Delivery},
+use crate::workflow::{
+    nexus::{
+        self, PendingCall,
+        callback::{Completion, Delivery},
+    },
+    request::EndLease,
 };
 
 type Payloads = everlog_proto::api::common::v1::Payloads;
@@ -47,6 +55,7 @@ pub enum StandaloneRequest {
     StartActivityTask(StartStandaloneTask),
     /// The poll that started this attempt was gone, so no worker received it.
     ReturnActivity(TaskToken),
+    EndLease(EndLease),
     /// A message from the semaphore of the activity's task queue.
     Ticket(TicketMessage, Box<Ticket>),
     CompleteActivity {
@@ -142,6 +151,8 @@ pub struct StartStandaloneTask {
     /// The worker's SDK.
     pub sdk_name: String,
     pub sdk_version: String,
+    #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+    pub lease: Option<Lease>,
 }
 
 pub(super) fn not_found(kind: Kind, id: &str) -> Reject {
@@ -174,6 +185,7 @@ impl StandaloneRequest {
             StandaloneRequest::StartActivityTask(request) => &request.run_id,
             StandaloneRequest::Ticket(_, ticket) => &ticket.run.run_id,
             StandaloneRequest::ReturnActivity(token) => &token.run.run_id,
+            StandaloneRequest::EndLease(request) => &request.run_id,
             StandaloneRequest::CompleteActivity { reference, .. }
             | StandaloneRequest::FailActivity { reference, .. }
             | StandaloneRequest::CancelActivity { reference, .. }
@@ -191,6 +203,7 @@ impl StandaloneRequest {
             StandaloneRequest::StartActivity(_) => "start_activity",
             StandaloneRequest::Ticket(..) => "message",
             StandaloneRequest::ReturnActivity(_) => "return_task",
+            StandaloneRequest::EndLease(_) => "end_lease",
             StandaloneRequest::Cancel(_) => "cancel",
             StandaloneRequest::Terminate(_) => "terminate",
             StandaloneRequest::Delete { .. } => "delete",

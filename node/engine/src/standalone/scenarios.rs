@@ -2,6 +2,7 @@
 //! commits at once.
 
 mod commands;
+mod leases;
 mod operations;
 
 use std::{sync::Arc, time::Duration};
@@ -22,7 +23,7 @@ use everlog_state::{
     task::{Offer, OfferedTask},
 };
 use everlog_types::{
-    id::SlotId,
+    id::{ShardId, SlotId},
     time::{Time, proto_duration},
 };
 use expect_test::{Expect, expect};
@@ -34,6 +35,7 @@ use super::{
 };
 use crate::{
     base::limits::Limits,
+    lease::Holders,
     shard::{Input, Output, Shard},
     testing::MemoryTables,
     workflow::{message::Message, reply::Reply},
@@ -49,6 +51,7 @@ struct World {
     next_call: u64,
     replies: Vec<(u64, Result<Reply, Reject>)>,
     offers: Vec<Offer>,
+    holders: Holders,
     sent: Vec<Message>,
     entries: usize,
 }
@@ -62,6 +65,7 @@ impl World {
             next_call: 1,
             replies: Vec::new(),
             offers: Vec::new(),
+            holders: Holders::default(),
             sent: Vec::new(),
             entries: 0,
         };
@@ -73,6 +77,7 @@ impl World {
     fn change_leader(&mut self) {
         self.shard = Shard::new(SlotId::all().collect());
         self.offers.clear();
+        self.holders = Holders::default();
         self.sent.clear();
         self.input(Input::BecomeLeader { term: 1, seed: 7 });
     }
@@ -101,6 +106,7 @@ impl World {
                     Output::Reply { call, reply } => self.replies.push((call, reply)),
                     Output::Offer(offer) => self.offers.push(offer),
                     Output::Send(message) => self.sent.push(*message),
+                    Output::Lease(change) => self.holders.apply(ShardId::default(), change),
                     Output::CallWorkflow { .. } | Output::Notify(..) => {}
                 }
             }
@@ -259,6 +265,7 @@ fn start_request(offer: &Offer, poll: &str) -> StandaloneRequest {
         control_queue: String::new(),
         sdk_name: "sdk".into(),
         sdk_version: "1".into(),
+        lease: None,
     })
 }
 
@@ -335,11 +342,15 @@ fn a_start_and_a_completion_cost_an_entry_each() {
 }
 
 #[test]
-fn the_start_of_the_only_attempt_is_written_first() {
-    let mut world = World::new();
-    world.start("one", |request| request.retry_policy.as_mut().unwrap().maximum_attempts = 1);
-    world.poll();
-    assert_eq!(world.entries, 2);
+fn the_start_of_a_limited_attempt_is_written_first() {
+    for maximum in [1, 2] {
+        let mut world = World::new();
+        world.start("one", |it| it.retry_policy.as_mut().unwrap().maximum_attempts = maximum);
+        world.poll();
+        assert_eq!(world.entries, 2);
+        world.change_leader();
+        assert!(world.offers.is_empty(), "a new leader does not repeat the attempt");
+    }
 }
 
 #[test]
@@ -351,6 +362,17 @@ fn attempt_start_is_written_soon_although_dispatch_does_not_wait() {
     assert_eq!(world.entries, 2);
     world.change_leader();
     world.shows(&expect!["Started attempt 1 after 1s"]);
+    assert!(world.offers.is_empty());
+}
+
+#[test]
+fn a_hand_over_writes_the_start_of_an_attempt() {
+    let mut world = World::new();
+    world.start("one", |_| {});
+    world.poll();
+    world.input(Input::HandOver);
+    assert_eq!(world.entries, 2);
+    world.change_leader();
     assert!(world.offers.is_empty());
 }
 

@@ -13,6 +13,7 @@
 //! each run's history is printed, followed by its pending tasks.
 
 mod format;
+mod leases;
 mod nexus;
 mod parse;
 mod resets;
@@ -38,7 +39,11 @@ use everlog_state::{
     task::{Offer, OfferedTask},
     workflow::execution::Execution,
 };
-use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
+use everlog_types::{
+    id::{ShardId, SlotId},
+    key::WorkflowKey,
+    time::Time,
+};
 use expect_test::Expect;
 
 use super::{MemoryTables, Written};
@@ -46,6 +51,7 @@ use crate::{
     base::limits::Limits,
     entity::Entity,
     entity::open::OpenEntities,
+    lease::Holders,
     schedule::outbound::OutboundRequest,
     shard::{Call, Input, Output, STEP_BYTES, Shard, prefetch},
     workflow::{
@@ -57,6 +63,7 @@ use crate::{
     },
 };
 use format::{format_reject, name, shown};
+use leases::lease;
 use parse::{
     cancel_child, command, duration, failure, pause_request, payloads, routed, signal_request,
     signal_with_start, start_request, sticky, text_of, unpause_request, word, worker_of,
@@ -116,6 +123,7 @@ pub struct Scenario {
     /// Whether messages between entities are dropped.
     drops_messages: bool,
     offers: Vec<Offer>,
+    pub holders: Holders,
     /// Workflow task tokens, activity tokens and query tokens by workflow id and name.
     tokens: BTreeMap<String, Vec<u8>>,
     queries: BTreeMap<String, Call>,
@@ -152,6 +160,7 @@ impl Scenario {
             drops_replies: false,
             drops_messages: false,
             offers: Vec::new(),
+            holders: Holders::default(),
             tokens: BTreeMap::new(),
             queries: BTreeMap::new(),
             carried: Vec::new(),
@@ -219,6 +228,7 @@ impl Scenario {
             "return" => self.token(id).and_then(|token| {
                 self.request(id.split('/').next().unwrap_or(id), Request::ReturnTask(token))
             }),
+            "end-leases" => self.end_leases(id),
             "take-activity" => self.take_activity(id, &words),
             "complete-activity" | "fail-activity" | "cancel-activity" | "heartbeat" => {
                 self.activity(verb, id, &words)
@@ -238,6 +248,11 @@ impl Scenario {
             }
             "new-leader" => {
                 self.new_leader();
+                Ok(Reply::Done)
+            }
+            // The first half of a planned leader change.
+            "hand-over" => {
+                self.input(Input::HandOver);
                 Ok(Reply::Done)
             }
             "soft-delete" | "restore" => {
@@ -395,6 +410,10 @@ impl Scenario {
         self.shard.actors()
     }
 
+    pub fn has_soft_state(&self) -> bool {
+        self.shard.has_soft_state()
+    }
+
     pub fn semaphores(&self) -> usize {
         self.shard.semaphores()
     }
@@ -441,6 +460,7 @@ impl Scenario {
                 Output::Reply { call, reply } => self.answered(call, reply),
                 Output::Offer(offer) => self.offers.push(offer),
                 Output::Notify(..) => {}
+                Output::Lease(change) => self.holders.apply(ShardId::default(), change),
                 Output::Send(message) => self.send(*message),
                 Output::CallWorkflow { id: ask, workflow, request } => {
                     self.ask(ask, workflow, request)
@@ -564,6 +584,7 @@ impl Scenario {
             request_id: word(words, "request").unwrap_or("poll").into(),
             build_id: String::new(),
             routing: routed(words),
+            lease: lease(words),
         };
         let reply = self.request(id, Request::StartWorkflowTask(take))?;
         if let Reply::WorkflowTask(task) = &reply {
@@ -616,6 +637,7 @@ impl Scenario {
             match *word {
                 "force" => request.force_create_new_workflow_task = true,
                 "inline" => request.return_new_workflow_task = true,
+                word if word.starts_with("lease=") => {}
                 word if word.starts_with("sticky=") => {
                     request.sticky_attributes = Some(sticky(&word[7..]))
                 }
@@ -650,6 +672,8 @@ impl Scenario {
         let namespaces = Namespaces {
             own: NAMESPACE.into(),
             endpoints: [(endpoint.to_owned(), endpoint_id.to_owned())].into(),
+            lease: lease(words),
+            activity_lease: lease(words),
             ..Namespaces::default()
         };
         let request =
@@ -721,6 +745,7 @@ impl Scenario {
             build_id: String::new(),
             control_queue: String::new(),
             routing: routed(words),
+            lease: lease(words),
         };
         let reply = self.request(id, Request::StartActivityTask(take))?;
         if let Reply::ActivityTask(task, _) = &reply {

@@ -468,7 +468,10 @@ impl Narrator<'_> {
                 "Check the worker. If it has stopped, and no other process is to complete the activity, \
                  `temporal activity update-options {workflow} --activity-id {id} --start-to-close-timeout 1s` \
                  times this attempt out, so that its retry policy applies. Then undo that with \
-                 `--restore-original-options`."
+                 `--restore-original-options`. With `everlog config set matching.retryActivitiesOfDeadWorkers true \
+                 --namespace {namespace} --task-queue {}`, the attempts that start afterwards are retried within \
+                 seconds of their worker's death, unless they are the last that the retry policy allows.",
+                shell_word(wait.worker.as_ref().map_or("", |worker| &worker.task_queue))
             ),
             Cause::ActivityFailing if wait.until.is_none() => "Fix the cause of the error.".into(),
             Cause::ActivityRunning if wait.is_cancel_requested => {

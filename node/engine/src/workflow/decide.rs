@@ -151,6 +151,13 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
             }
             Ok(Some(Reply::Done))
         }
+        Request::EndLease(request, scheduled_event_id) => {
+            match scheduled_event_id {
+                Some(id) => activity::end_lease(tx, *id, request),
+                None => workflow_task::end_lease(tx, request),
+            }
+            Ok(Some(Reply::Done))
+        }
         Request::NoPoller { query: Some(id), sticky, .. } => query::no_poller(tx, *id, *sticky),
         Request::NoPoller { scheduled_event_id, .. } => {
             workflow_task::no_poller(tx, *scheduled_event_id)
@@ -201,6 +208,10 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         }
 
         Request::Wake => wake::wake(tx),
+        Request::Flush => {
+            workflow_task::record_start(tx);
+            Ok(Some(Reply::Done))
+        }
 
         Request::Start(_)
         | Request::SignalWithStart(_)
@@ -237,7 +248,8 @@ fn cause_name(cause: WorkflowTaskFailedCause) -> String {
 }
 
 /// Finishes a transaction: enforces the limits on buffered events, schedules and answers updates,
-/// unblocks the queries of a closed run (no workflow task will carry them), and skips time.
+/// unblocks the queries of a closed run (no workflow task will carry them), skips time, and records
+/// the started task.
 pub fn finish_transaction(tx: &mut Transaction<'_>) {
     enforce_limits(tx);
     pause::at_history_limit(tx);
@@ -246,6 +258,7 @@ pub fn finish_transaction(tx: &mut Transaction<'_>) {
         query::unblock(tx);
     }
     time_skipping::finish_transaction(tx);
+    workflow_task::record_start_if_needed(tx);
 }
 
 fn enforce_limits(tx: &mut Transaction<'_>) {

@@ -1,8 +1,7 @@
 //! The volatile state of a run, which only the leader has and may lose at any time.
 //!
-//! It includes the started workflow task, waiting queries and admitted updates. After a leader
-//! change, the task is offered again and the old task token is rejected; the callers of queries
-//! retry.
+//! It includes the started workflow task, waiting queries and admitted updates. The next leader
+//! restores the task and the updates as far as they were recorded; the callers of queries retry.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,21 +16,26 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     base::{codec::Proto, heap, reject::Reject, shared::Shared},
-    workflow::execution::{AdmittedUpdate, Updates, WorkflowTask},
+    workflow::execution::{AdmittedUpdate, Execution, RecordedStart, Updates, WorkflowTask},
 };
-use everlog_types::time::Time;
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
 
 use crate::workflow::{replay::Replay, reply::Started};
 
-pub use super::started_task::StartedTask;
+pub use everlog_state::workflow::execution::StartedTask;
 
-/// The delay after which an admitted update is persisted.
+/// The delay after which an admitted update or the start of a workflow task is persisted.
 const PERSIST_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderState {
     /// The started workflow task.
     pub started: Option<StartedTask>,
+    /// The nonce of the task that was started when this leader took over the run.
+    pub inherited: Option<u64>,
     /// The sticky queue had no poller: the pending task was sent to the normal queue instead.
     pub moved_to_normal: bool,
     /// Queries waiting for a workflow task to carry them, or for a direct answer. By the id of
@@ -146,7 +150,7 @@ pub struct UpdateWaiter {
 }
 
 impl WaitingUpdate {
-    pub fn from_persisted(id: &str, update: &AdmittedUpdate) -> WaitingUpdate {
+    fn from_persisted(id: &str, update: &AdmittedUpdate) -> WaitingUpdate {
         WaitingUpdate {
             id: id.to_owned(),
             request: update.request.clone(),
@@ -180,5 +184,59 @@ impl LeaderState {
     /// Whether a persisted admitted update is missing here, which happens after a leader change.
     pub fn lacks_persisted(&self, updates: &Updates) -> bool {
         updates.admitted.keys().any(|id| self.updates.iter().all(|update| update.id != *id))
+    }
+
+    /// The state with which a leader takes over a run.
+    pub fn restored(execution: &Execution) -> LeaderState {
+        let mut state = LeaderState::default();
+        if let Some(start) = &execution.tasks.started
+            && !mutant::is(Mutant::RecordedStartLost)
+        {
+            state.started = Some(start.task.clone());
+            state.inherited = Some(start.task.nonce);
+            state.speculative.clone_from(&start.speculative);
+            state.restore_updates(&execution.updates);
+            state.mark_sent(&start.sent_updates);
+        }
+        state
+    }
+
+    /// Adds the persisted updates that are missing, before the others.
+    pub fn restore_updates(&mut self, updates: &Updates) {
+        if !self.lacks_persisted(updates) {
+            return;
+        }
+
+        let known = std::mem::take(&mut self.updates);
+        let mut persisted: Vec<WaitingUpdate> = updates
+            .admitted
+            .iter()
+            .filter(|(id, _)| known.iter().all(|update| update.id != **id))
+            .map(|(id, update)| WaitingUpdate::from_persisted(id, update))
+            .collect();
+        persisted.sort_by(|one, other| (one.admitted, &one.id).cmp(&(other.admitted, &other.id)));
+        persisted.extend(known);
+        self.updates = persisted;
+    }
+
+    /// Notes that a former leader has sent these updates to a worker.
+    pub fn mark_sent(&mut self, ids: &[String]) {
+        for update in &mut self.updates {
+            update.sent |= ids.contains(&update.id);
+        }
+    }
+
+    /// The started task, as [`LeaderState::restored`] needs it.
+    pub fn start_to_record(&self) -> Option<RecordedStart> {
+        let task = self.started.clone()?;
+        let sent = self.updates.iter().filter(|update| update.sent);
+        let sent_updates = sent.map(|update| update.id.clone()).collect();
+        Some(RecordedStart { task, speculative: self.speculative.clone(), sent_updates })
+    }
+
+    /// The time at which the started task is recorded, unless it has been or it ends before.
+    pub fn record_start_at(&self, execution: &Execution) -> Option<Time> {
+        let task = self.started.as_ref().filter(|_| execution.tasks.started.is_none())?;
+        Some(task.time + PERSIST_AFTER)
     }
 }

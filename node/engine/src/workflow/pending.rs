@@ -19,14 +19,15 @@ use everlog_types::{
 };
 
 use crate::workflow::{
-    leader_state::{LeaderState, QueryState, WaitingUpdate},
+    clock_rollback,
+    leader_state::{LeaderState, QueryState, StartedTask, WaitingUpdate},
     message::MessageKey,
     nexus::callback,
 };
 
 pub use everlog_state::workflow::pending::{
-    LeaderView, changed_activities, has_work, is_finished, messages, offer, stored_activity_task,
-    stored_tasks, stored_workflow_task, wake_at, workflow_offer,
+    LeaderView, changed_activities, has_work, is_finished, leased_activities, messages, offer,
+    stored_activity_task, stored_tasks, stored_workflow_task, wake_at, workflow_offer,
 };
 
 /// The time for which a speculative task waits on a normal queue. It is then written, so that users
@@ -137,9 +138,12 @@ pub fn wake_at_of_leader(
 ) -> Option<Time> {
     let now = execution.run_time(now);
     let started = match &leader_state.started {
-        Some(task) if !mutant::is(Mutant::StartedTaskNeverTimesOut) => Some(task.deadline),
+        Some(task) if !mutant::is(Mutant::StartedTaskNeverTimesOut) => {
+            Some(started_deadline(task, now))
+        }
         _ => None,
     };
+    let record = leader_state.record_start_at(execution);
     let queries = leader_state.queries.values().map(|query| match query.state {
         QueryState::Held { until } => until.min(query.deadline),
         _ => query.deadline,
@@ -148,9 +152,17 @@ pub fn wake_at_of_leader(
     let leader = LeaderView { now, has_started_task: leader_state.started.is_some() };
     let updates = updates_wake_at(execution, leader_state, now);
 
-    let own =
-        [started, queries, updates, earliest(execution, Some(leader))].into_iter().flatten().min();
+    let own = [started, record, queries, updates, earliest(execution, Some(leader))]
+        .into_iter()
+        .flatten()
+        .min();
     own.map(|own| execution.wall_time(own))
+}
+
+/// The start-to-close deadline of a started task. If the clock has been rolled back since its
+/// start, it times out at once instead of far too late.
+pub fn started_deadline(task: &StartedTask, now: Time) -> Time {
+    if clock_rollback::is_ahead(task.time, now) { now } else { task.deadline }
 }
 
 /// The time by which the sticky worker must have answered its oldest query.

@@ -20,17 +20,14 @@ use everlog_proto::api::{
 use everlog_state::{
     base::{reject::Reject, token::TaskToken},
     standalone::Standalone,
-    workflow::execution::{Execution, WorkflowTask},
+    workflow::execution::{Execution, StartedTask, WorkflowTask},
 };
 use everlog_types::key::RunKey;
 
 use crate::{
     deployment::request::DeploymentReply,
     schedule::request::ScheduleReply,
-    workflow::{
-        message::{self, Message},
-        started_task::StartedTask,
-    },
+    workflow::message::{self, Message},
 };
 
 #[derive(Clone, Debug)]

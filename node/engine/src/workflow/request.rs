@@ -26,10 +26,11 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     base::{
-        codec::Proto,
+        codec::{self, Proto},
         shared::Shared,
         token::{DeliveryId, TaskToken},
     },
+    lease::Lease,
     workflow::{
         execution::Execution,
         record::{EncodedEvent, Event},
@@ -154,6 +155,8 @@ pub enum Request {
     StartQueryTask(StartQueryTask),
     /// The poll that started this task was gone, so no worker received it.
     ReturnTask(TaskToken),
+    /// Ends the lease on the activity with this scheduled event id, or else on the workflow task.
+    EndLease(EndLease, Option<i64>),
     /// The task's queue has no poller. Sent for sticky queues, and for normal queues if a query is
     /// waiting.
     NoPoller {
@@ -230,6 +233,8 @@ pub enum Request {
     },
     /// A deadline of this workflow is due: a timer, timeout, retry or retention.
     Wake,
+    /// The leader is about to hand over, and commits what only it knows.
+    Flush,
 
     /// Another request, with the histories that deciding it needs. See
     /// [`prefetch`](crate::shard::prefetch).
@@ -324,6 +329,10 @@ pub struct Namespaces {
     pub endpoints: BTreeMap<String, String>,
     /// The delivery that carries the response, and with it the eager activities.
     pub delivery: Option<DeliveryId>,
+    /// The lease on the workflow task in the response.
+    pub lease: Option<Lease>,
+    /// The lease on the eager activities in the response.
+    pub activity_lease: Option<Lease>,
 }
 
 /// A reset point that is resolved from the history.
@@ -358,6 +367,8 @@ pub struct StartWorkflowTask {
     /// The worker's build id, or empty.
     pub build_id: String,
     pub routing: TaskRouting,
+    #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+    pub lease: Option<Lease>,
 }
 
 /// The deployment version of the polling worker, and the task queue's routing configuration.
@@ -385,6 +396,8 @@ pub struct StartActivityTask {
     /// The worker's queue for worker commands, or empty.
     pub control_queue: String,
     pub routing: TaskRouting,
+    #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+    pub lease: Option<Lease>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -393,6 +406,36 @@ pub struct StartQueryTask {
     pub query: u64,
     pub queue: String,
     pub identity: String,
+}
+
+/// A request to end a lease. It has no effect once the task has ended.
+#[derive(Clone, Debug)]
+pub struct EndLease {
+    pub run_id: String,
+    pub lease: Lease,
+    /// The wall-clock time at which the task was started.
+    pub started: Time,
+    pub end: LeaseEnd,
+}
+
+impl EndLease {
+    /// Whether it names the task that has this lease, and was started at this wall-clock time.
+    pub(crate) fn is_for(&self, lease: Option<Lease>, started: Time) -> bool {
+        lease == Some(self.lease) && started == self.started
+    }
+}
+
+/// The reason why a lease ends before its task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseEnd {
+    /// The worker is gone, or no longer holds the task.
+    Lapsed,
+    /// The worker has reported that it got no response to the call that carried the task.
+    Unreceived,
+    /// The worker has announced that it stops renewing. It may still finish the task.
+    Waived,
+    /// The node that an official SDK has polled has failed, perhaps before it sent the task.
+    Doubted,
 }
 
 /// The reason why a workflow task ended without a completion.
@@ -456,12 +499,14 @@ impl Request {
         !matches!(
             self,
             Request::ReturnTask(_)
+                | Request::EndLease(..)
                 | Request::Message(_)
                 | Request::Delivered { .. }
                 | Request::Expire { .. }
                 | Request::EndArchival { .. }
                 | Request::EndArchivedDeletion { .. }
                 | Request::Wake
+                | Request::Flush
         )
     }
 
@@ -497,6 +542,7 @@ impl Request {
             Request::StartActivityTask(_) => "start_activity_task",
             Request::StartQueryTask(_) => "start_query_task",
             Request::ReturnTask(_) => "return_task",
+            Request::EndLease(..) => "end_lease",
             Request::NoPoller { .. } => "no_poller",
             Request::CompleteWorkflowTask { .. } => "workflow_task",
             Request::FailWorkflowTask { .. } | Request::CompletionTooLarge { .. } => {
@@ -514,6 +560,7 @@ impl Request {
             Request::EndArchival { .. } => "end_archival",
             Request::EndArchivedDeletion { .. } => "end_archived_deletion",
             Request::Wake => "wake",
+            Request::Flush => "flush",
             Request::Once { .. } | Request::Prefetched { .. } | Request::Batched { .. } => {
                 self.inner().kind()
             }

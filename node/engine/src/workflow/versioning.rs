@@ -10,9 +10,12 @@ pub mod validate;
 use everlog_proto::api::workflow::v1::{
     DeploymentVersionTransition, VersioningOverride, WorkflowExecutionVersioningInfo,
 };
-use everlog_state::{deployment::name::dotted_or_unversioned, workflow::execution::Execution};
+use everlog_state::{
+    deployment::name::dotted_or_unversioned,
+    workflow::execution::{Execution, StartedTask},
+};
 
-use crate::{deployment::WorkerVersion, workflow::started_task::StartedTask};
+use crate::deployment::WorkerVersion;
 
 pub use everlog_state::workflow::versioning::{
     Inherited, Override, Versioning, options_updated, search_attributes, started, task_completed,

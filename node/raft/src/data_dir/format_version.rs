@@ -1,7 +1,7 @@
 //! The format version: of a data directory, of a backup, and of the protocol between nodes.
 
 /// The format that this build writes. `docs/internals/formats.md` says when to raise it.
-pub const FORMAT_VERSION: u32 = 24;
+pub const FORMAT_VERSION: u32 = 25;
 /// The oldest format that this build reads. It never changes.
 const FORMAT_VERSION_MIN: u32 = 20;
 

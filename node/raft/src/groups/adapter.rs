@@ -105,6 +105,7 @@ impl Group {
             last_log: last_log.as_ref().map(wire::position),
             commit_index: metrics.local_committed.map_or(0, |log_id| log_id.index),
             has_proposals_in_flight: self.has_proposals_in_flight(),
+            has_soft_state: self.has_soft_state(),
             rows,
             may_follow: trust != Trust::None,
             is_trusted: trust == Trust::Full,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -58,6 +58,7 @@ struct Inner {
     /// Overrides openraft's view, which is stale while it waits for the disk.
     view_override: watch::Sender<Option<Leadership>>,
     gate: watch::Sender<Gate>,
+    has_soft_state: AtomicBool,
     sampled: Mutex<Sampled>,
     /// The latest leader from which this process has accepted an AppendEntries request.
     followed: Mutex<Option<Vote>>,
@@ -146,6 +147,7 @@ impl Group {
                 leadership,
                 view_override,
                 gate: watch::Sender::default(),
+                has_soft_state: AtomicBool::new(false),
                 sampled: Mutex::default(),
                 followed: Mutex::default(),
                 confirmed_at: Mutex::default(),
@@ -244,6 +246,22 @@ impl Group {
     /// Whether callers should wait for the next leader.
     pub fn is_closed(&self) -> bool {
         matches!(*self.inner.gate.borrow(), Gate::Draining | Gate::Transferring)
+    }
+
+    /// Returns a receiver of the changes after which [`Group::is_closed`] may differ.
+    pub fn gate(&self) -> watch::Receiver<Gate> {
+        self.inner.gate.subscribe()
+    }
+
+    /// Whether the application knows something as the leader that the log does not.
+    pub fn has_soft_state(&self) -> bool {
+        self.inner.has_soft_state.load(Ordering::Relaxed)
+    }
+
+    /// While this is set, a transfer waits with the group closed, so that the application can
+    /// commit that state.
+    pub fn set_has_soft_state(&self, has_soft_state: bool) {
+        self.inner.has_soft_state.store(has_soft_state, Ordering::Relaxed);
     }
 
     pub(super) fn set_gate(&self, gate: Gate) {

@@ -217,14 +217,14 @@ pub(super) struct Report {
 /// The work that a leader accepts. It spares callers an unknown outcome; Raft's safety does not
 /// depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Gate {
+pub enum Gate {
     #[default]
     Open,
     /// No proposal could be committed.
     NoQuorum,
-    /// A transfer begins. No task is dispatched, since only this leader would know of it.
+    /// A transfer begins. No task is dispatched, and workers finish the short ones.
     WindingDown,
-    /// Callers wait for the next leader, too.
+    /// Callers wait for the next leader, too, and the application commits its soft state.
     Draining,
     /// Proposals are rejected, too, so that the target's log can catch up.
     Transferring,

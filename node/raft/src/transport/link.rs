@@ -150,6 +150,8 @@ struct Latency {
     is_batched: AtomicBool,
     /// When the control stream was last opened, or delivered a reply.
     replied_at: Mutex<Option<Instant>>,
+    /// The same for any stream, or for an internal request that was a call of its own.
+    any_reply_at: Mutex<Option<Instant>>,
 }
 
 /// The state of the connection for heartbeats.
@@ -384,6 +386,16 @@ impl Link {
 
     pub(super) fn is_up(&self) -> bool {
         self.up_for(Duration::ZERO)
+    }
+
+    /// Whether the control stream is up, and any reply has arrived within this time.
+    pub(super) fn has_replied_within(&self, within: Duration) -> bool {
+        self.is_up() && self.latency.any_reply_at.lock().is_some_and(|at| at.elapsed() < within)
+    }
+
+    /// Records a reply that has arrived outside the streams.
+    pub(super) fn note_reply(&self) {
+        *self.latency.any_reply_at.lock() = Some(Instant::now());
     }
 
     /// Waits until the stream is up. Returns false if its task has exited.
@@ -678,9 +690,10 @@ impl Task {
     }
 
     fn note_reply(&self) {
+        let now = Some(Instant::now());
+        *self.latency.any_reply_at.lock() = now;
         if self.priority == Priority::Control {
-            let mut at = self.latency.replied_at.lock();
-            *at = Some(Instant::now());
+            *self.latency.replied_at.lock() = now;
         }
     }
 

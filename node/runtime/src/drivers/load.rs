@@ -120,6 +120,7 @@ impl Requested {
                 | Request::StartActivityTask(_)
                 | Request::StartQueryTask(_)
                 | Request::AnswerQuery { .. }
+                | Request::EndLease(..)
                 | Request::NoPoller { .. }
                 | Request::Delivered { .. } => return None,
                 Request::Query { .. }
@@ -136,7 +137,10 @@ impl Requested {
                     ScheduleRequest::Describe | ScheduleRequest::MatchingTimes { .. }
                 ),
             ),
-            EntityRequest::Standalone(_, StandaloneRequest::StartActivityTask(_)) => return None,
+            EntityRequest::Standalone(
+                _,
+                StandaloneRequest::StartActivityTask(_) | StandaloneRequest::EndLease(_),
+            ) => return None,
             EntityRequest::Standalone(key, request) => (
                 &key.named,
                 matches!(request, StandaloneRequest::Read { .. } | StandaloneRequest::Watch { .. }),

@@ -86,6 +86,10 @@ pub(super) enum Message {
     IsBusy {
         reply: oneshot::Sender<bool>,
     },
+    /// The node is stopping. The reply is sent once the shard has no soft state.
+    HandOver {
+        reply: oneshot::Sender<()>,
+    },
 }
 
 /// A cheap handle to a shard of this node.
@@ -112,11 +116,15 @@ impl Drop for CancelOnDrop<'_> {
             let reply = self.response.try_recv().ok().and_then(Result::ok);
             let unsent = reply.as_ref().map_or_else(Vec::new, Reply::task_tokens);
 
-            // If the mailbox is full, the call is dropped at its own deadline instead.
-            let _ = self.inbox.try_send(
-                entity.namespace_id(),
-                Message::Cancel { call: self.call, entity: entity.clone(), unsent },
-            );
+            // If the mailbox is full, the call is dropped at its own deadline instead. But started
+            // tasks must return, so they may use the reserve.
+            let has_tasks = !unsent.is_empty();
+            let cancel = Message::Cancel { call: self.call, entity: entity.clone(), unsent };
+            let _ = if has_tasks {
+                self.inbox.try_send_reserved(cancel)
+            } else {
+                self.inbox.try_send(entity.namespace_id(), cancel)
+            };
         }
     }
 }
@@ -204,6 +212,15 @@ impl ShardHandle {
         let (reply, response) = oneshot::channel();
         self.inbox.try_send_reserved(Message::IsBusy { reply }).is_err()
             || response.await.unwrap_or(true)
+    }
+
+    /// Commits the shard's soft state. It serves no request afterwards.
+    pub(super) async fn hand_over(&self) {
+        let (reply, response) = oneshot::channel();
+        if self.inbox.try_send_reserved(Message::HandOver { reply }).is_ok() {
+            // A driver that has exited has nothing to commit.
+            let _ = response.await;
+        }
     }
 
     /// Resolves when the driver has exited, on shutdown or after a panic.

@@ -11,6 +11,8 @@
 //! Queues are not durable. If one is lost or moves to another node, the shards offer their pending
 //! tasks again.
 
+mod delivery;
+mod doubts;
 mod driver;
 mod nexus;
 mod partitions;
@@ -19,7 +21,6 @@ mod shard_calls;
 mod shard_rpc;
 mod speculation;
 mod sticky;
-mod undelivered;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,9 +99,12 @@ pub enum Polled {
         backlog: i64,
         poll_delta: i32,
     },
-    /// The poll timed out, the worker is shutting down, the queue has moved, or the start of its task
-    /// has failed. The worker polls again.
+    /// The poll timed out, the worker is shutting down, or the queue has moved. The worker polls
+    /// again.
     Empty,
+    /// A task may have started for the poll, and must not reach its worker. The attempt fails, so that
+    /// its delivery is abandoned.
+    Lost,
     /// The namespace has too many polls or queues.
     Rejected,
 }
@@ -123,16 +127,29 @@ enum Message {
     CancelPoll {
         id: PollId,
     },
+    /// The origin of a matched poll is up, and the task is a Nexus request.
+    StartNexus {
+        id: u64,
+        matched: Box<Match>,
+    },
     Started {
         matched: Box<Match>,
         task: Box<DispatchedTask>,
+        /// Whether the poll's origin is still up.
+        is_admitted: bool,
     },
+    /// The task was not started, because the poll's origin is down.
+    NotAdmitted {
+        matched: Box<Match>,
+    },
+    /// The node that the workers of some polls have called is down.
+    OriginDown(NodeId),
     /// A started task reached no worker, and is pending again.
     Returned {
         key: QueueKey,
         task: Task,
     },
-    /// The task may have started. The poll ends, so that its delivery can be abandoned.
+    /// The task may have started.
     InDoubt {
         matched: Box<Match>,
     },
@@ -229,7 +246,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
     sticky::register(handlers, &matching);
-    undelivered::register(handlers, &matching.context);
+    delivery::register(handlers, &matching.context);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
     matching
 }
@@ -261,7 +278,7 @@ impl Matching {
     async fn accept_offer(&self, offer: OfferTask) -> Result<(), Reject> {
         // This node may have been the queue's host before it was restarted.
         if let Some(key) = sticky::queue_of(&offer.offer)
-            && self.hosts.last_known(&key).is_none()
+            && !self.hosts.knows_host(&key)
         {
             // Without a reply, the driver has the task offered again.
             let _ = Box::pin(self.find_host(&key)).await;

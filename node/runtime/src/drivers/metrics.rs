@@ -16,6 +16,7 @@ use everlog_common::metrics::{
 };
 use everlog_engine::{
     cluster::Cluster,
+    delivery::Reason,
     queue::{BacklogStats, Match, QueueKey, QueueKind},
     shard::ShardMemory,
     workflow::nexus::Outcome,
@@ -76,6 +77,7 @@ pub struct WorkMetrics {
     /// For workflow tasks and for activity tasks.
     offered: [Counter; 2],
     started: [Counter; 2],
+    given_up: Family<Label, Counter>,
     shards_gained: Counter,
     shards_lost: [Counter; 2],
     rpcs: Counter,
@@ -122,8 +124,19 @@ impl WorkMetrics {
             changes.inc_by((all as u64).saturating_sub(changes.get()));
         });
 
+        let given_up = metrics.add(
+            "everlog_tasks_given_up",
+            "Started tasks that are left to their timeouts and may have reached no worker, by reason",
+            Family::<Label, Counter>::default(),
+        );
+        // Prometheus sees no increase in a series that starts at one.
+        for reason in Reason::ALL {
+            given_up.get_or_create(&[("reason", reason.name())]).inc_by(0);
+        }
+
         WorkMetrics {
             cluster,
+            given_up,
             runs: RunMetrics::new(metrics),
             offered: ["AddWorkflowTask", "AddActivityTask"]
                 .map(|it| api.inner_requests("matching", it)),
@@ -370,6 +383,10 @@ impl WorkMetrics {
         ];
         let namespace = namespace_name(&cluster, &matched.queue.namespace_id);
         self.waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
+    }
+
+    pub fn task_given_up(&self, reason: Reason) {
+        self.given_up.get_or_create(&[("reason", reason.name())]).inc();
     }
 
     pub fn task_unpolled(&self, queue: &QueueKey) {

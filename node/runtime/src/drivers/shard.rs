@@ -27,6 +27,7 @@ use everlog_engine::{
         Entity,
         quarantine::{QuarantineCommand, catch_panic},
     },
+    lease::Holders,
     schedule::outbound::OutboundReply,
     shard::{Call, Input, Output, Shard, ShardMemory},
     workflow::reply::Reply,
@@ -40,9 +41,10 @@ use everlog_state::{
 use everlog_types::{id::ShardId, time::Time};
 use futures::{
     StreamExt,
-    future::BoxFuture,
+    future::{BoxFuture, join_all},
     stream::{FuturesOrdered, FuturesUnordered},
 };
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use self::wakes::{Turn, Wakes};
@@ -50,7 +52,7 @@ use super::metrics::ends_activity;
 use super::{
     context::NodeContext,
     load::Requested,
-    mailbox::{Inbox, Message},
+    mailbox::{Inbox, Message, ShardHandle},
     matching::Matching,
     messenger::Messenger,
     schedule_calls,
@@ -78,6 +80,7 @@ pub struct Environment {
     pub prefetcher: Arc<Prefetcher>,
     pub matching: Matching,
     pub messenger: Messenger,
+    pub holders: Arc<Mutex<Holders>>,
     pub context: NodeContext,
     pub metrics: Metrics,
     pub memory_limits: ShardMemory,
@@ -108,9 +111,22 @@ pub fn start(mut environment: Environment, inbox: Inbox) {
         has_time: true,
         led_term: 0,
         held_until: None,
+        is_stopping: false,
+        handed_over: None,
         memory: ShardMemory::default(),
     };
     tokio::spawn(driver.run(inbox));
+}
+
+/// Commits the soft state of the shards that a stopping node still leads, for want of a successor.
+pub async fn flush(context: &NodeContext) {
+    let mut hand_overs = Vec::new();
+    for id in context.router.shards() {
+        if context.group(id).is_ok_and(Group::has_soft_state) {
+            hand_overs.extend(context.shard(id).map(ShardHandle::hand_over));
+        }
+    }
+    join_all(hand_overs).await;
 }
 
 struct Driver {
@@ -138,6 +154,9 @@ struct Driver {
     /// The last term in which this node was the leader.
     led_term: u64,
     held_until: Option<Instant>,
+    is_stopping: bool,
+    /// The reply to [`Message::HandOver`].
+    handed_over: Option<oneshot::Sender<()>>,
     /// This shard's part of the memory metrics.
     memory: ShardMemory,
 }
@@ -150,6 +169,7 @@ impl Driver {
         self.environment.context.clock.confirmed().await;
 
         let mut leadership = self.environment.group.leadership();
+        let mut gate = self.environment.group.gate();
         let quarantine = self.environment.context.machine.quarantine().clone();
         let Some(mut quarantine_changes) = quarantine.changes(self.environment.id) else { return };
         let mut messages = Vec::with_capacity(BATCH_MESSAGES_MAX);
@@ -214,9 +234,12 @@ impl Driver {
                 }
                 () = &mut timer => {}
                 Ok(()) = clock_changes.changed() => {}
+                Ok(()) = gate.changed() => {}
             }
 
             self.follow_clock();
+            // Read before the mailbox, so that the requests that found the group open are served.
+            let is_closed = self.environment.group.is_closed();
             let began = Instant::now();
             // Everything else that has arrived joins the same entry.
             while let Ok(message) = inbox.try_recv() {
@@ -273,6 +296,11 @@ impl Driver {
                         let _ = reply.send(self.shard.is_busy());
                         continue;
                     }
+                    Message::HandOver { reply } => {
+                        self.is_stopping = true;
+                        self.handed_over = Some(reply);
+                        continue;
+                    }
                 };
                 self.shard.handle(
                     self.environment.context.clock.time(),
@@ -281,10 +309,12 @@ impl Driver {
                 );
             }
 
+            self.follow_transfer(is_closed || self.is_stopping);
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
                 self.end_tick();
             }
+            self.report_soft_state();
 
             let (seats, turns) = self.wakes.end_tick();
             self.seats = seats;
@@ -377,6 +407,32 @@ impl Driver {
             (true, false) => self.input(Input::StepDown),
             (false, true) => self.resume_as_leader(),
             _ => {}
+        }
+    }
+
+    /// Hands over while this node is about to give up the leadership.
+    fn follow_transfer(&mut self, is_leaving: bool) {
+        match (self.shard.is_handing_over(), is_leaving) {
+            (false, true) => {
+                self.held_until = None;
+                self.input(Input::HandOver);
+            }
+            // The transfer has ended. Only a barrier can show that it has failed, and that a task
+            // which starts here is not started by a successor too.
+            (true, false) => {
+                self.input(Input::StepDown);
+                self.resume_as_leader();
+            }
+            _ => {}
+        }
+    }
+
+    /// Lets a transfer or a shutdown go on once the shard has handed over.
+    fn report_soft_state(&mut self) {
+        let has_soft_state = self.shard.has_soft_state();
+        self.environment.group.set_has_soft_state(has_soft_state);
+        if !has_soft_state && let Some(reply) = self.handed_over.take() {
+            let _ = reply.send(());
         }
     }
 
@@ -492,6 +548,9 @@ impl Driver {
                         (id, schedule_calls::send(&context, workflow, request).await)
                     };
                     self.schedule_calls.push(Box::pin(reply));
+                }
+                Output::Lease(change) => {
+                    self.environment.holders.lock().apply(self.environment.id, change)
                 }
                 Output::Send(message) => self.environment.messenger.send(*message),
             }

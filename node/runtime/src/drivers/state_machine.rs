@@ -41,7 +41,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    id::{BlockId, ShardId},
+    id::{BlockId, NodeId, ShardId},
     time::Time,
 };
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ use super::{
 use written::Written;
 
 pub use self::{
-    deliveries::{Deliveries, Started, Undelivered},
+    deliveries::{Deliveries, Started},
     deployments::Deployments,
     quarantine_index::QuarantineIndex,
 };
@@ -83,7 +83,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    pub fn new(shards: u16, test_clock: Option<TestClock>) -> StateMachine {
+    pub fn new(me: NodeId, shards: u16, test_clock: Option<TestClock>) -> StateMachine {
         let (cluster, _) = watch::channel(Arc::new(Cluster::initial(shards)));
         StateMachine {
             shards,
@@ -94,7 +94,7 @@ impl StateMachine {
             deployments: Deployments::default(),
             slots: ShardSlots::new(shards),
             quarantine: QuarantineIndex::new(shards),
-            deliveries: Deliveries::default(),
+            deliveries: Deliveries::new(me),
             event_logs: (0..shards).map(|_| EventLogFlag::default()).collect(),
             written: Written::new(),
             test_clock,
@@ -251,7 +251,7 @@ impl Machine for StateMachine {
         for state in &outcome.deployments {
             self.deployments.put(state);
         }
-        self.deliveries.add_applied(outcome.started);
+        self.deliveries.hold_applied(outcome.started);
         self.quarantine.update(shard, outcome.quarantined, &outcome.cleared);
         Bytes::new()
     }

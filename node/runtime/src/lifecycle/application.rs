@@ -26,6 +26,7 @@ use everlog_engine::shard::ShardMemory;
 use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
 use everlog_types::id::{ShardId, SlotId};
+use futures::future::join3;
 use tokio::sync::watch;
 
 use super::{
@@ -62,8 +63,8 @@ use crate::{
     },
     services::{
         audit, batches, deletion, deployments, drainage, erasure::Eraser, event_log, history_limit,
-        history_repair, limit_metrics, orphans, retention, settings, time_series, top, usage,
-        visibility, waits, workers,
+        history_repair, leases, limit_metrics, orphans, retention, settings, time_series, top,
+        usage, visibility, waits, workers,
     },
     storage::data_key,
 };
@@ -108,8 +109,7 @@ impl Everlog {
         Everlog { network: Some(network), ..self }
     }
 
-    /// Declares whether all workers are in this process, so that no earlier activity attempt can
-    /// still finish.
+    /// Declares whether all workers are in this process, so that no earlier task can still finish.
     pub fn with_only_own_workers(self, has_only_own_workers: bool) -> Everlog {
         Everlog { has_only_own_workers, ..self }
     }
@@ -142,7 +142,8 @@ impl Everlog {
     fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
         let create = || {
             let dynamic = self.dynamic();
-            let machine = StateMachine::new(config.raft.shards as u16, self.test_clock.clone());
+            let shards = config.raft.shards as u16;
+            let machine = StateMachine::new(config.node_id, shards, self.test_clock.clone());
             Arc::new(
                 machine.with_cluster_listener(move |cluster| dynamic.install(&cluster.settings)),
             )
@@ -178,7 +179,7 @@ impl Everlog {
         tasks.spawn("history repair", history_repair::run(context()));
         tasks.spawn("membership", reconciler.run(node.stopping.clone()));
         tasks.spawn("leader zones", follow_leader_zones(context()));
-        tasks.spawn("undelivered tasks", matching.clone().return_undelivered());
+        tasks.spawn("deliveries", matching.clone().drive_deliveries());
         tasks.spawn("backlog metrics", matching.clone().report_backlogs());
         tasks.spawn("drainage", drainage::watch(context()));
         tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
@@ -313,6 +314,7 @@ impl Application for Everlog {
         let mut handlers = Handlers::default();
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
+        let leases = leases::register(&mut handlers, &context);
         top::register(&mut handlers, &context, &matching);
         let samples = time_series::register(&mut handlers, &context);
         let operations =
@@ -379,6 +381,7 @@ impl Application for Everlog {
                 prefetcher: prefetcher.clone(),
                 matching: matching.clone(),
                 messenger: messenger.clone(),
+                holders: leases.holders.clone(),
                 context: context.clone(),
                 metrics: node.metrics.clone(),
                 memory_limits,
@@ -395,6 +398,8 @@ impl Application for Everlog {
         if self.test_clock.is_none() {
             let period = Duration::from_secs(node.config.store.erase_seconds);
             tasks.spawn("erasure", eraser.clone().run(period));
+            tasks.spawn("lease renewals", leases.clone().track_readiness(node.health.clone()));
+            tasks.spawn("leases", leases.clone().watch(context.clone()));
         }
         tasks
             .spawn("time series", samples.clone().record(context.clone(), node.disk_space.clone()));
@@ -409,6 +414,7 @@ impl Application for Everlog {
             context: context.clone(),
             queues: matching.clone(),
             workers,
+            leases: leases.local,
             rejected_calls,
             samples,
             usage: usage.clone(),
@@ -451,13 +457,25 @@ impl Application for Everlog {
                 forward: Arc::new(Forwarded(frontend)),
             },
             tasks,
-            flush: Box::pin(audit::flush(context)),
+            flush: Box::pin(flush(context.clone(), matching.clone())),
             drain: Box::new(move || {
                 stop.send_replace(true);
+                leases::announce_stop(&context);
                 Box::pin(async move { matching.drain().await })
             }),
         })
     }
+}
+
+/// Persists or passes on what only this process knows. No part waits for another, since any may
+/// lack its quorum or its peer.
+async fn flush(context: NodeContext, matching: Matching) {
+    let starts = async {
+        // A shard that hands over would reject the returns, and commit their tasks as started.
+        matching.finish_returns().await;
+        shard::flush(&context).await;
+    };
+    join3(audit::flush(context.clone()), matching.announce_ledger(), starts).await;
 }
 
 /// Passes the calls that other nodes forward to the API.

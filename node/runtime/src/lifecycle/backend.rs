@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everlog_admission::AdmissionQueue;
 use everlog_api::backend::{
-    CallError, ClusterInfo, DiskLevel, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode,
-    Matching, Metadata, NexusTaskOutcome, Place, Poll, PollAttempt, Shards, Usage,
-    VersionedQueueStats, Versioning, Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown,
-    Workers,
+    CallError, ClusterInfo, DiskLevel, EventLog, HistoryRead, ListKind, ListPage, Load,
+    LocalLeases, LocalNode, Matching, Metadata, NexusTaskOutcome, Place, Poll, PollAttempt, Shards,
+    Usage, VersionedQueueStats, Versioning, Visibility, Waits, WorkerFilter, WorkerPage,
+    WorkerShutdown, Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
@@ -83,6 +83,7 @@ pub struct NodeBackend {
     pub queues: matching::Matching,
     pub usage: UsageMeter,
     pub workers: WorkerRegistry,
+    pub leases: Arc<LocalLeases>,
     pub samples: time_series::Samples,
     pub rejected_calls: waits::RejectedCalls,
     pub time: Option<Arc<TimeSkipping>>,
@@ -110,6 +111,7 @@ impl NodeBackend {
             identity: poll.identity,
             worker_instance_key: poll.worker_instance_key,
             control_queue: poll.control_queue,
+            lease: poll.lease,
             request_id: poll.request_id,
             deadline: Some(self.node.clock.time() + timeout),
             max_tasks_per_second: poll.tasks_per_second_max,
@@ -143,6 +145,7 @@ impl NodeBackend {
                 Ok(Some(*task))
             }
             Polled::Empty => Ok(None),
+            Polled::Lost => Err(CallError::Lost),
             Polled::Rejected => Err(Reject::Overloaded(
                 "the namespace has too many polls or task queues on this node".into(),
             )
@@ -362,21 +365,25 @@ impl Matching for NodeBackend {
         }
     }
 
-    fn begin_delivery(&self, id: DeliveryId) {
-        self.context.machine.deliveries().begin(id);
+    fn begin_delivery(&self) -> DeliveryId {
+        self.context.machine.deliveries().with(|machine| machine.begin())
     }
 
     fn add_to_delivery(&self, id: DeliveryId, token: &[u8]) {
         let token = TaskToken::decode(token).expect("the engine has encoded it");
-        self.context.machine.deliveries().add(id, token.into());
+        self.context.machine.deliveries().hold(id, token.into());
     }
 
     fn finish_delivery(&self, id: DeliveryId) {
-        self.context.machine.deliveries().finish(id);
+        self.context.machine.deliveries().with(|machine| machine.finish(id));
     }
 
     fn abandon_delivery(&self, id: DeliveryId) {
-        self.context.machine.deliveries().abandon(id);
+        self.context.machine.deliveries().with(|machine| machine.abandon(id));
+    }
+
+    fn report_unreadable_task(&self, run: &RunKey) {
+        self.queues.report_unreadable(run);
     }
 
     async fn respond_nexus_task(
@@ -613,6 +620,10 @@ impl Workers for NodeBackend {
 
     async fn shutdown_worker(&self, worker: WorkerShutdown) {
         workers::shut_down(&self.context, worker).await;
+    }
+
+    fn leases(&self) -> &LocalLeases {
+        &self.leases
     }
 }
 

@@ -1,5 +1,5 @@
 //! Times out the activity attempts of workers that are known to be dead, so that their retry
-//! policies apply at once.
+//! policies apply at once, and returns their workflow tasks.
 //!
 //! Only an embedded node without a port knows that: all its workers have ended with its last
 //! process. It is the only node, so its own tables are current. The search reads each open run
@@ -23,7 +23,7 @@ use everlog_proto::{
         failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
         workflowservice::v1::RespondActivityTaskFailedRequest,
     },
-    conventions::LEFT_OPEN,
+    conventions::is_left_open,
 };
 use everlog_raft_store::Tables;
 use everlog_state::{
@@ -47,13 +47,10 @@ const OPEN_RUNS: [(ListKind, &str); 3] = [
     (ListKind::Activities, "ExecutionStatus = 'Running'"),
 ];
 
-/// Times out the attempts that were started `before`.
+/// Times out the attempts, and returns the workflow tasks, that were started `before`.
 pub async fn time_out(context: NodeContext, before: Time) {
     while let Err(reject) = sweep(&context, before).await {
-        tracing::debug!(
-            ?reject,
-            "cannot search for the activities of the last process; will retry"
-        );
+        tracing::debug!(?reject, "cannot search for the tasks of the last process; will retry");
         tokio::time::sleep(RETRY_AFTER).await;
     }
 }
@@ -94,7 +91,7 @@ async fn submit(context: &NodeContext, requests: Vec<EntityRequest>) -> Result<(
         if matches!(reject, Reject::Unavailable(_)) {
             return Err(reject);
         }
-        tracing::debug!(?reject, "left an activity of the last process to its own timeout");
+        tracing::debug!(?reject, "left a task of the last process to its own timeout");
     }
     Ok(())
 }
@@ -106,14 +103,17 @@ fn of_workflow(tables: &Tables, run: &RunKey, before: Time) -> Vec<EntityRequest
 
     // A token names one attempt, so a retry that has started meanwhile is left alone.
     let orphans = state.activities.iter().filter(|(_, activity)| is_orphan(activity, before));
-    orphans
+    let attempts = orphans
         .filter_map(|(scheduled_event_id, activity)| activity.token(run, *scheduled_event_id))
         .map(|token| Request::FailActivity {
             reference: ActivityRef::Token(token),
             request: timeout(),
-        })
-        .map(|request| (run.workflow.clone(), request).into())
-        .collect()
+        });
+
+    let task = state.tasks.started.as_ref().map(|start| &start.task);
+    let task = task.filter(|task| state.wall_time(task.time) < before);
+    let task = task.map(|task| Request::ReturnTask(task.token(run.clone())));
+    task.into_iter().chain(attempts).map(|request| (run.workflow.clone(), request).into()).collect()
 }
 
 fn of_standalone(tables: &Tables, run: RunKey, before: Time) -> Option<EntityRequest> {
@@ -134,10 +134,7 @@ fn is_orphan(activity: &Activity, before: Time) -> bool {
     // An attempt inherits the details of the previous one.
     let has_own_details = activity.heartbeat_time >= Some(start.time);
     let details = if has_own_details { activity.heartbeat_details.as_ref() } else { None };
-    !details
-        .iter()
-        .flat_map(|details| &details.payloads)
-        .any(|payload| payload.metadata.contains_key(LEFT_OPEN))
+    !details.is_some_and(|details| is_left_open(details))
 }
 
 /// A timeout and not an error, because the attempt may have had its effect.

@@ -70,6 +70,10 @@ pub enum ActivityRecord {
     Options(Box<Proto<ActivityOptions>>),
     /// The started attempt has been running for [`LONG_RUNNING_AFTER`](super::LONG_RUNNING_AFTER).
     LongRunning,
+    /// The started attempt continues without a lease, until it ends or times out.
+    LeaseReleased,
+    /// The worker has not renewed its lease on the started attempt, which is about to time out.
+    LeaseLapsed,
 }
 
 impl Activity {
@@ -133,6 +137,7 @@ impl Activity {
             ActivityRecord::AttemptsReset => {
                 self.attempt = 1;
                 self.generation += 1;
+                self.first_lapsed_attempt = None;
                 self.has_persistent_failure = false;
             }
             ActivityRecord::ResetAnnounced { drops_heartbeat } => {
@@ -140,6 +145,13 @@ impl Activity {
                 self.drops_heartbeat |= drops_heartbeat;
             }
             ActivityRecord::Options(options) => self.set_options(options),
+            ActivityRecord::LeaseReleased => {
+                let start = self.started.as_mut().expect("only a started attempt has a lease");
+                start.is_lease_released = true;
+            }
+            ActivityRecord::LeaseLapsed => {
+                self.first_lapsed_attempt.get_or_insert(self.attempt);
+            }
             ActivityRecord::LongRunning => self.is_long_running = true,
         }
     }

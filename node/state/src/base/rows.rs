@@ -62,7 +62,8 @@ pub enum Kind {
     Tally = b'n',
     /// The counts of runs that were stored before all fields were indexed. A rebuild removes them.
     UnindexedTally = b'N',
-    /// Runs that a new leader must load: they have pending messages, updates or a sticky task.
+    /// Runs that a new leader must load: they have pending messages, updates, a sticky task or a
+    /// lease. That includes standalone activities.
     PendingWork = b'O',
     /// Runs that are stuck, by group and age.
     Problem = b'P',
@@ -228,15 +229,6 @@ pub fn kind_end(slot: impl Into<SlotId>, kind: Kind) -> Vec<u8> {
 pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
     let mut key = key_with_capacity(workflow.slot(), Kind::Current, workflow_bytes(workflow));
     push_workflow(&mut key, workflow);
-    key
-}
-
-/// The key at which a scan for runs with pending work starts: after `run`, or at the start of the
-/// slot.
-pub fn pending_after(slot: SlotId, run: Option<&RunKey>) -> Vec<u8> {
-    let Some(run) = run else { return kind_start(slot, Kind::PendingWork) };
-    let mut key = run_row(Kind::PendingWork, run);
-    key.push(0);
     key
 }
 

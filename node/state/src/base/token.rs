@@ -4,14 +4,19 @@
 //! is opaque to workers and carries a checksum, so a corrupt token does not decode. The API layer
 //! signs tokens before it returns them.
 
+use bytes::Bytes;
 use everlog_types::{
+    id::NodeId,
     key::{RunKey, WorkflowKey},
     time::Time,
 };
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::{codec, reject::Reject};
+use crate::{
+    base::{codec, reject::Reject},
+    lease::Lease,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TaskToken {
@@ -26,6 +31,13 @@ pub enum TokenTask {
         started_event_id: i64,
         attempt: i32,
         nonce: u64,
+        /// Empty unless a poll has started the task.
+        #[serde(rename = "+request_id", default, skip_serializing_if = "codec::is_default")]
+        request_id: String,
+        /// The encoded [`StartedTask`](crate::workflow::execution::StartedTask), for a leader that
+        /// does not know of this start.
+        #[serde(rename = "+start", default, skip_serializing_if = "codec::is_default")]
+        start: Bytes,
     },
     Activity {
         scheduled_event_id: i64,
@@ -35,6 +47,9 @@ pub enum TokenTask {
         request_id: String,
         /// Distinguishes attempts with the same number, since the attempt counter can be reset.
         generation: u32,
+        /// For a leader that does not know of this start.
+        #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+        lease: Option<Lease>,
     },
     Query {
         id: u64,
@@ -46,6 +61,9 @@ pub enum TokenTask {
         request_id: String,
         /// Distinguishes attempts with the same number, since the attempt counter can be reset.
         generation: u32,
+        /// For a leader that does not know of this start.
+        #[serde(rename = "+lease", default, skip_serializing_if = "codec::is_default")]
+        lease: Option<Lease>,
     },
     /// A Nexus request. The token has no run id, and its workflow id is the name of the task queue.
     Nexus {
@@ -60,23 +78,45 @@ pub enum TokenTask {
 /// Identifies one attempt to bring tasks to a worker: a poll, or a call whose response may carry
 /// tasks.
 ///
-/// It is the beginning of a random UUID. The request id of each activity that the attempt starts
-/// begins with it, so the id can be read from the replicated log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct DeliveryId([u8; DELIVERY_ID_BYTES]);
-
-/// The text of a UUID without its last eight digits.
-const DELIVERY_ID_BYTES: usize = 28;
+/// The request id of a poll, and of each activity that the attempt starts, contains it. So it can
+/// be read from the replicated log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeliveryId {
+    /// The node that the worker has called.
+    pub origin: NodeId,
+    pub number: u64,
+}
 
 impl DeliveryId {
-    /// Returns `None` if the request id is too short to contain one.
+    /// All numbers are below this.
+    pub const NUMBERS: u64 = 1 << 60;
+
+    /// Returns `None` if the request id contains none, as a random UUID does not.
     pub fn of(request_id: &str) -> Option<DeliveryId> {
-        request_id.as_bytes().first_chunk().copied().map(DeliveryId)
+        let hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
+        let mut groups = request_id.split('-');
+        let origin = NodeId::new(hex(groups.next()?)?);
+        let digits = [
+            groups.next()?,
+            groups.next()?.strip_prefix('8')?,
+            groups.next()?,
+            groups.next()?.get(..4)?,
+        ];
+        Some(DeliveryId { origin, number: hex(&digits.concat())? })
     }
 
-    /// Returns the request id that begins with this id, and ends with the digits of `suffix`.
-    pub fn request_id(&self, suffix: u32) -> String {
-        format!("{}{suffix:08x}", String::from_utf8_lossy(&self.0))
+    /// The request id of a poll. Temporal's is a UUID, so this has the form of one with version 8,
+    /// unless the node id exceeds 32 bits. Its last eight digits may be replaced.
+    pub fn request_id(self) -> String {
+        debug_assert!(self.number < DeliveryId::NUMBERS, "the number fits into 15 digits");
+        format!(
+            "{:08x}-{:04x}-8{:03x}-{:04x}-{:04x}00000000",
+            self.origin.get(),
+            self.number >> 44,
+            (self.number >> 32) & 0xFFF,
+            (self.number >> 16) & 0xFFFF,
+            self.number & 0xFFFF
+        )
     }
 }
 
@@ -85,15 +125,13 @@ const TOKEN_VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 impl TaskToken {
-    /// The request id of the poll that started this activity attempt.
+    /// The request id of the poll that started this task.
     pub fn request_id(&self) -> Option<&str> {
         match &self.task {
-            TokenTask::Activity { request_id, .. }
+            TokenTask::Workflow { request_id, .. }
+            | TokenTask::Activity { request_id, .. }
             | TokenTask::StandaloneActivity { request_id, .. } => Some(request_id),
-            TokenTask::Workflow { .. }
-            | TokenTask::Query { .. }
-            | TokenTask::Nexus { .. }
-            | TokenTask::Replay { .. } => None,
+            TokenTask::Query { .. } | TokenTask::Nexus { .. } | TokenTask::Replay { .. } => None,
         }
     }
 
@@ -117,5 +155,23 @@ impl TaskToken {
 
     pub fn workflow(&self) -> &WorkflowKey {
         &self.run.workflow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_id_contains_its_delivery() {
+        let id = DeliveryId { origin: NodeId::new(3), number: 0x0123_4567_89AB_CDEF };
+        assert_eq!(id.request_id(), "00000003-1234-8567-89ab-cdef00000000");
+        assert_eq!(DeliveryId::of("00000003-1234-8567-89ab-cdef0badcafe"), Some(id));
+
+        let largest = DeliveryId { origin: NodeId::new(u64::MAX), number: DeliveryId::NUMBERS - 1 };
+        assert_eq!(DeliveryId::of(&largest.request_id()), Some(largest));
+        for other in ["", "poll", "00000003-1234-4567-89ab-cdef00000000"] {
+            assert_eq!(DeliveryId::of(other), None);
+        }
     }
 }

@@ -19,6 +19,7 @@ use crate::{
     standalone::record::StandaloneRecord,
     workflow::{
         draft::DraftCommand,
+        execution::SentWith,
         history_rows,
         record::{Change, InternalRecord, Record},
     },
@@ -130,9 +131,9 @@ impl Part {
         OVERHEAD_BYTES + events.map(|event| event.bytes.len() + RECORD_HEADER_BYTES).sum::<usize>()
     }
 
-    /// Tokens for the activity attempts that this part starts. They suffice to return a task, but
-    /// not to complete it.
-    pub fn started_activities(&self) -> Vec<TaskToken> {
+    /// Tokens for the activity attempts and the polled workflow tasks whose starts this part
+    /// records. They serve to return a task, not to complete it.
+    pub fn started_tasks(&self) -> Vec<TaskToken> {
         let mut tokens = Vec::new();
         if let Part::Workflow(changes) = self {
             for (run, record) in
@@ -150,8 +151,13 @@ impl Part {
                         started: start.time,
                         request_id: start.request_id.clone(),
                         generation: 0,
+                        lease: None,
                     };
                     tokens.push(TaskToken { run: run.clone(), task });
+                } else if let Record::Internal(InternalRecord::TaskStarted(Some(start))) = record
+                    && start.task.sent_with == SentWith::Poll
+                {
+                    tokens.push(start.task.token(run.clone()));
                 }
             }
         } else if let Part::Standalone(changes) = self {
@@ -166,6 +172,7 @@ impl Part {
                         started: start.time,
                         request_id: start.request_id.clone(),
                         generation: 0,
+                        lease: None,
                     };
                     tokens.push(TaskToken { run: run.clone(), task });
                 }

@@ -324,7 +324,10 @@ fn is_visible(record: &StandaloneRecord) -> bool {
     match record {
         StandaloneRecord::Activity(records) => !matches!(
             records[..],
-            [ActivityRecord::BackoffEnded | ActivityRecord::CancelCommandSent]
+            [ActivityRecord::BackoffEnded
+                | ActivityRecord::CancelCommandSent
+                | ActivityRecord::LeaseReleased
+                | ActivityRecord::LeaseLapsed]
         ),
         StandaloneRecord::Sdk { .. }
         | StandaloneRecord::StartDelay(_)

@@ -1,5 +1,5 @@
 //! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by
-//! time, and a task.
+//! time, a task, and a mark for a lease.
 
 use std::sync::Arc;
 
@@ -51,6 +51,7 @@ pub fn apply(
     }
     task::rows::replace(rows, before.and_then(stored_task).as_ref(), stored_task(&after).as_ref());
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
+    rows::replace(rows, before.and_then(pending_row), pending_row(&after));
     if after.deleted && rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
         rows.delete(current);
     }
@@ -65,6 +66,25 @@ pub fn apply(
 /// The row by which the run is found when it is due.
 pub fn wake_row(state: &Standalone) -> Option<rows::Row> {
     Some((wake_key(state.wake_row()?, &state.run), Vec::new()))
+}
+
+/// The row by which a new leader finds an attempt that has a lease. The key is that of a workflow's
+/// run with the same ids, followed by the kind.
+pub fn pending_row(state: &Standalone) -> Option<rows::Row> {
+    state.running_activity()?.activity.lease()?;
+    Some((pending_key(&state.run), Vec::new()))
+}
+
+fn pending_key(run: &StandaloneRun) -> Vec<u8> {
+    let mut bytes = rows::run_row(Kind::PendingWork, &run.run);
+    bytes.push(run.kind.letter());
+    bytes
+}
+
+/// The activity in the key of a [`Kind::PendingWork`] row, or `None` if the row is a workflow's.
+pub fn parse_pending(key: &[u8]) -> Option<StandaloneRun> {
+    let run = StandaloneRun { kind: StandaloneKind::Activity, run: rows::parse_run_row(key)? };
+    (pending_key(&run) == key).then_some(run)
 }
 
 pub fn current_key(key: &StandaloneKey) -> Vec<u8> {
@@ -149,7 +169,8 @@ impl EntityKey for StandaloneKey {
     fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         states(rows, self)
             .iter()
-            .filter_map(|(_, state)| wake_row(state.as_ref()?))
+            .filter_map(|(_, state)| state.as_ref())
+            .flat_map(|state| wake_row(state).into_iter().chain(pending_row(state)))
             .map(|(key, _)| key)
             .collect()
     }

@@ -265,6 +265,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             execution.tasks.failing_local_activity = failing.clone()
         }
         R::AwaitsTransition => execution.tasks.awaits_transition = true,
+        R::TaskStarted(start) => execution.tasks.started = start.clone(),
         R::TaskEnded => execution.tasks.pending = None,
 
         R::SignalRequest { id, digest } => request::inherit_signal(execution, id, *digest),

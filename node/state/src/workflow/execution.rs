@@ -16,6 +16,7 @@ mod pause;
 mod request;
 mod reset;
 mod start;
+mod started_task;
 mod stored;
 mod time_skipping;
 mod timer;
@@ -61,10 +62,11 @@ pub use self::{
     request::{AttachedRequest, Cancellation, ReceivedSignal, Requests, SignalRequest},
     reset::{Copied, MadeByReset, Resets},
     start::{Origin, SourceRevision},
+    started_task::{SentWith, StartedTask},
     time_skipping::{Skipping, begins_ahead, skipped_before},
     timer::Timer,
     update::{AcceptedUpdate, AdmittedUpdate, Updates},
-    workflow_task::{FailingLocalActivity, Problems, Sticky, Tasks, WorkflowTask},
+    workflow_task::{FailingLocalActivity, Problems, RecordedStart, Sticky, Tasks, WorkflowTask},
 };
 pub use crate::activity::{Activity, ActivityStart, Pause};
 

@@ -193,13 +193,22 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
 }
 
 /// Whether a new leader must load the run, because it has pending work other than stored tasks and
-/// timers.
+/// timers. That includes the timeout of a started workflow task, which has no wake-up row.
 pub fn has_work(execution: &Execution) -> bool {
     let has_unstored_task = match &execution.tasks.pending {
         Some(task) => task.sticky_timeout.is_some(),
         None => !execution.updates.admitted.is_empty(),
     };
-    has_unstored_task && execution.can_dispatch() || !messages(execution).is_empty()
+    has_unstored_task && execution.can_dispatch()
+        || execution.tasks.started.is_some()
+        || !messages(execution).is_empty()
+        || leased_activities(execution).next().is_some()
+}
+
+/// The scheduled event ids of the activities whose started attempts have a lease.
+pub fn leased_activities(execution: &Execution) -> impl Iterator<Item = i64> {
+    let leased = execution.is_running().then(|| execution.activities.flagged(Activity::LEASED));
+    leased.into_iter().flatten().map(|(id, _)| *id)
 }
 
 /// Whether the run is closed and has no pending messages, so that only its deletion remains.

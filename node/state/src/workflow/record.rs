@@ -289,6 +289,8 @@ pub enum InternalRecord {
     RecentFailure(Option<Box<crate::workflow::execution::RecentFailure>>),
     /// The run was imported while it was open. It asks its children whether they have closed.
     Imported,
+    /// A worker holds this workflow task, or none any more.
+    TaskStarted(Option<Shared<crate::workflow::execution::RecordedStart>>),
 }
 
 /// The records of one run in one log entry.

@@ -15,7 +15,10 @@ use everlog_engine::{
 };
 use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_state::{
-    base::{reject::Reject, token::TaskToken},
+    base::{
+        reject::Reject,
+        token::{TaskToken, TokenTask},
+    },
     task::Offer,
 };
 use everlog_types::{
@@ -134,6 +137,8 @@ impl Sim {
                     self.send(Some(node), owner, Message::Notify { key, task, notice });
                 }
             }
+            // The simulated workers take no leases.
+            Output::Lease(_) => {}
             Output::Send(message) => self.post(node, *message),
             Output::CallWorkflow { id: call_id, workflow, request } => {
                 self.call_workflow(node, shard, call_id, workflow, request)
@@ -546,7 +551,11 @@ impl Sim {
                     PolledTask::Workflow(task, _) => &task.task_token,
                     PolledTask::Activity(task) => &task.task_token,
                 };
-                if let Some(request) = TaskToken::decode(token).ok().and_then(queue::returned) {
+                let token = TaskToken::decode(token).ok();
+                if let Some(TaskToken { task: TokenTask::Workflow { nonce, .. }, .. }) = &token {
+                    self.records.returned_starts.insert(*nonce);
+                }
+                if let Some(request) = token.and_then(queue::returned) {
                     self.send(Some(node), node, Message::request(request, Caller::Detached));
                 }
             }

@@ -297,7 +297,7 @@ impl Sim {
         let run_id = token.run.run_id.to_string();
         self.trace.log(self.now, Some(&workflow), || {
             let last = new.last().map_or(0, |event| event.event_id);
-            format!("worker {worker} gets {:?} with events up to {last}", token.task)
+            format!("worker {worker} gets {} with events up to {last}", traced(&token.task))
         });
         let events = match new.first().map(|event| event.event_id) {
             Some(1) => Some(new),
@@ -512,13 +512,17 @@ impl Sim {
             let kinds: Vec<String> =
                 advance.commands.iter().map(|c| format!("{:?}", c.command_type())).collect();
             format!(
-                "worker {worker} completes {:?} as {completion}: {}",
-                token.task,
+                "worker {worker} completes {} as {completion}: {}",
+                traced(&token.task),
                 kinds.join(", ")
             )
         });
+        let TokenTask::Workflow { nonce, .. } = token.task else {
+            unreachable!("only a workflow task is completed")
+        };
         self.records.completions.push(Completion {
             run: token.run.clone(),
+            nonce,
             spent: events.is_empty(),
             discarded: false,
             ended: None,
@@ -585,7 +589,7 @@ impl Sim {
         self.records.executions.push(Execution {
             run: token.run.clone(),
             scheduled_event_id,
-            once: spec.attempts_max == 1,
+            attempts_max: spec.attempts_max,
         });
         if self.injects(self.settings.activity_abandoned) {
             self.coverage.hit("an activity was abandoned");
@@ -804,4 +808,14 @@ fn closes(commands: &[Command]) -> bool {
                 | CommandType::ContinueAsNewWorkflowExecution
         )
     })
+}
+
+/// A task as the trace shows it. Its start is left out, because that has a hash of events whose maps
+/// are encoded in no fixed order.
+fn traced(task: &TokenTask) -> String {
+    let mut task = task.clone();
+    if let TokenTask::Workflow { start, .. } = &mut task {
+        start.clear();
+    }
+    format!("{task:?}")
 }

@@ -255,6 +255,7 @@ settings! {
     "matching.longPollExpirationInterval" for TaskQueue => api.poll_timeout: timeout,
     "matching.PollerHistoryTTL" => api.poller_listed: interval,
     "matching.maxFairnessKeyWeightOverrides" for TaskQueue => api.fairness_weights_max: count,
+    "matching.retryActivitiesOfDeadWorkers" for TaskQueue => api.retries_activities_of_dead_workers: boolean,
     "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: boolean,
     "history.longPollExpirationInterval" => api.history_poll_timeout: interval,
     "activity.longPollTimeout" => api.activity_poll_timeout: interval,

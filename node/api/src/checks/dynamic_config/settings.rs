@@ -78,6 +78,8 @@ pub struct ApiLimits {
     pub poller_listed: Duration,
     /// `matching.maxFairnessKeyWeightOverrides`, per request and per task queue.
     pub fairness_weights_max: usize,
+    /// `matching.retryActivitiesOfDeadWorkers`: the official SDKs get leases on activities.
+    pub retries_activities_of_dead_workers: bool,
     /// `frontend.enableCancelWorkerPollsOnShutdown`
     pub cancel_polls_on_shutdown: bool,
     /// `history.longPollExpirationInterval`
@@ -98,7 +100,7 @@ pub struct ApiLimits {
     pub updates: bool,
     /// `system.enableDeploymentVersions`
     pub deployments: bool,
-    /// `frontend.WorkerHeartbeatsEnabled`
+    /// `frontend.WorkerHeartbeatsEnabled`: heartbeats are recorded, and tasks get leases.
     pub worker_heartbeats: bool,
     /// `frontend.WorkerCommandsEnabled`: workers are told to poll a control queue.
     pub worker_commands: bool,
@@ -190,6 +192,7 @@ impl Default for ApiLimits {
             poll_timeout: Duration::from_secs(60),
             poller_listed: Duration::from_secs(5 * 60),
             fairness_weights_max: 1000,
+            retries_activities_of_dead_workers: false,
             cancel_polls_on_shutdown: true,
             history_poll_timeout: Duration::from_secs(20),
             activity_poll_timeout: Duration::from_secs(20),
@@ -201,7 +204,7 @@ impl Default for ApiLimits {
             updates: true,
             deployments: true,
             worker_heartbeats: true,
-            worker_commands: false,
+            worker_commands: true,
             cancel_by_worker_command: false,
             signal_backlinks: false,
             paged_completions: false,

@@ -21,6 +21,7 @@ use crate::{
     auth::Requirement,
     call::{Across, Call, CallResult, Scope},
     checks::ids,
+    lease::{self, Effect},
     methods::{
         activity, activity_execution, activity_operations, archival, batch, deployment, describe,
         disabled, event_log, history, inspect, legacy_versioning, namespace, nexus_endpoint,
@@ -124,8 +125,13 @@ fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static,
         let audited = authorize(&call, handler.request()).await?;
         let mut scope = resolve(call, handler.request()).await?;
         let awaited = Awaited::of(&scope, handler.request());
+        let open_poll = match lease::observe(&mut scope, handler.request()) {
+            Effect::None => None,
+            Effect::Renewed(response) => return response,
+            Effect::Poll(poll) => Some(poll),
+        };
 
-        let outcome = async {
+        let outcome = pin!(async {
             let mut permits = admit(&mut scope, handler.request()).await?;
             disabled::check_enabled(&scope)?;
 
@@ -141,8 +147,12 @@ fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static,
                 Some(seats) => seats.hold(running).await,
                 None => running.await,
             }
+        });
+        let outcome = match open_poll {
+            Some(poll) => poll.run(outcome).await,
+            None => outcome.await,
         };
-        outcome.await.inspect_err(|status| {
+        outcome.inspect_err(|status| {
             if let Some(awaited) = awaited {
                 awaited.failed(status);
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everlog_common::{status::detailed, tenant::Tenant};
 use everlog_engine::{
     typed::{self, Typed},
-    workflow::{leader_state::StartedTask, request::Request},
+    workflow::{decide::workflow_task::lost_start, leader_state::StartedTask, request::Request},
 };
 use everlog_proto::api::{
     errordetails::v1::WorkflowTaskCompletionBufferLostFailure,
@@ -56,7 +56,8 @@ async fn started_task(
 ) -> Result<StartedTask, RouteError> {
     let read = typed::workflow::read(token.run.run_id.to_string());
     let state = call_local(scope, shard, token.workflow(), read).await?;
-    let task = state.started.filter(|task| state.execution.is_running() && task.has_token(token));
+    let task = state.started.or_else(|| lost_start(&state.execution, token));
+    let task = task.filter(|task| state.execution.is_running() && task.has_token(token));
     Ok(task.ok_or_else(Reject::workflow_task_not_found)?)
 }
 

@@ -1,6 +1,12 @@
 //! The server as a library, and the way of its directory to a cluster.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use everlog_client::prelude::*;
 use everlog_cluster_tests::cluster::{binary, metrics};
@@ -252,6 +258,52 @@ async fn the_attempts_of_the_last_process_time_out_at_once_unless_they_were_left
         Ok(client.activity(token).complete(7).await?)
     };
     worker(client).run_during(tokio::time::timeout(Duration::from_secs(120), resumed)).await??
+}
+
+static HAS_HUNG: AtomicBool = AtomicBool::new(false);
+
+/// Its first call never ends.
+#[activity(start_to_close = "24h")]
+async fn hang_once(number: u64) -> Result<u64> {
+    if !HAS_HUNG.load(Ordering::Relaxed) {
+        // Long enough for the node to record the start of the workflow task.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        HAS_HUNG.store(true, Ordering::Relaxed);
+        std::future::pending::<()>().await;
+    }
+    Ok(number)
+}
+
+#[workflow]
+async fn hanging(cx: &Cx, number: u64) -> Result<u64> {
+    Ok(cx.local(hang_once, number).await?)
+}
+
+#[tokio::test]
+async fn a_workflow_task_of_the_last_process_does_not_wait_for_its_timeout() -> Result<()> {
+    const TASK_TIMEOUT: Duration = Duration::from_secs(120);
+    let dir = tempdir()?;
+    let worker =
+        |client: &Client| Worker::new(client, client.queue()).workflow(hanging).activity(hang_once);
+
+    let everlog = Everlog::open(&dir).await?;
+    let client = everlog.client();
+    client.start(hanging, 7).id("hanging").task_timeout(TASK_TIMEOUT).await?;
+    let hangs =
+        eventually("the task runs", || async { HAS_HUNG.load(Ordering::Relaxed).then_some(()) });
+    tokio::select! {
+        () = hangs => {}
+        stopped = worker(client).run_until(std::future::pending()) => panic!("{stopped:?}"),
+    }
+    drop(everlog);
+
+    let everlog = Everlog::open(&dir).await?;
+    let client = everlog.client();
+    let resumed = async {
+        assert_eq!(client.handle::<hanging>("hanging").result().await?, 7);
+        Ok(())
+    };
+    worker(client).run_during(tokio::time::timeout(TASK_TIMEOUT / 2, resumed)).await??
 }
 
 #[cfg(debug_assertions)]

@@ -325,7 +325,7 @@ fn more_keys_than_fit_into_memory_take_turns_by_weight() {
     // No task is completed, so all must fit into the memory that a namespace may pin.
     for key in 0..60 {
         node.start(
-            if key % 2 == 0 { 18 } else { 7 },
+            if key % 2 == 0 { 16 } else { 7 },
             "q",
             tenant(&key.to_string(), if key % 2 == 0 { 3.0 } else { 1.0 }),
         );
@@ -334,7 +334,7 @@ fn more_keys_than_fit_into_memory_take_turns_by_weight() {
     assert!((0..60).all(|key| count_of(&key.to_string(), &tasks) > 0));
     let heavy = tasks.iter().filter(|task| task.fairness.weight == 3.0).count();
     assert!((300..360).contains(&heavy), "{heavy} of 450");
-    assert_eq!(node.take(&workflows("q"), usize::MAX).len(), 30 * (18 + 7) - 450);
+    assert_eq!(node.take(&workflows("q"), usize::MAX).len(), 30 * (16 + 7) - 450);
 }
 
 #[test]

@@ -212,11 +212,12 @@ impl Batch<RunChanges> {
                 Ok(None)
             }
             Request::Message(message) => self.deliver(workflow, call, message, ctx, reader),
-            Request::Wake => {
+            Request::Wake | Request::Flush => {
+                let due_by = if matches!(request, Request::Flush) { Time::NEVER } else { ctx.now };
                 // Wake all runs in memory: an old one may be kept for a query or for its retention.
                 for run_id in workflow.runs.keys().cloned().collect::<Vec<_>>() {
                     self.decide_run(workflow, &run_id, call.unwrap_or_default(), request, ctx)?;
-                    self.flush_soft(workflow, &run_id, ctx.now);
+                    self.flush_soft(workflow, &run_id, due_by);
                 }
                 Ok(Some(Reply::Done))
             }
@@ -415,20 +416,33 @@ impl Batch<RunChanges> {
         self.decide_run(workflow, &run_id, call.unwrap_or_default(), &request, ctx)
     }
 
-    /// Adds the run's soft records to the batch if they are overdue.
-    fn flush_soft(&mut self, workflow: &mut Workflow, run_id: &Arc<str>, now: Time) {
+    /// Adds the run's soft records to the batch if they are due by this time.
+    fn flush_soft(&mut self, workflow: &mut Workflow, run_id: &Arc<str>, due_by: Time) {
         let Some(run) = workflow.runs.get_mut(run_id) else { return };
-        let late = run.soft_until().is_some_and(|until| until <= now);
-        if late {
+        if run.soft_until().is_some_and(|until| until <= due_by) {
             let execution = run.execution.clone();
             let leader_state = run.leader_state.clone();
             self.keep(workflow, execution, leader_state, Vec::new());
         }
     }
 
-    /// Repairs what a former leader left: a timestamp in the future, and events that were buffered
-    /// for a workflow task that is no longer running, which are flushed.
+    /// Repairs what a former leader left: a timestamp in the future, and events that an older build
+    /// has buffered without a record of the started task, which are flushed.
     fn recover(&mut self, workflow: &mut Workflow, ctx: &DecisionContext<'_>) {
+        // A task from the future ends first, because its events would undo the repair.
+        let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
+        let is_task_ahead = current.is_some_and(|run| {
+            let now = run.execution.run_time(ctx.now);
+            let started = run.leader_state.started.as_ref();
+            started.is_some_and(|task| clock_rollback::is_ahead(task.time, now))
+        });
+        if is_task_ahead && let Some(mut tx) = current_transaction(workflow, ctx) {
+            decide::workflow_task::wake(&mut tx);
+            decide::workflow_task::schedule_if_needed(&mut tx);
+            decide::workflow_task::record_start(&mut tx);
+            self.accept(workflow, tx, false);
+        }
+
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
         let is_ahead = current.is_some_and(|run| {
             clock_rollback::is_ahead(run.execution.wall_time(run.execution.latest), ctx.now)
@@ -635,7 +649,7 @@ fn current_transaction<'a>(
 }
 
 /// Whether a request's records are soft: they may be lost with the leader, because the work is then
-/// repeated. This holds for the start of an activity, unless it must run at most once, and for the
+/// repeated. This holds for the start of an attempt, unless it must not run twice, and for the
 /// acknowledgement of some messages.
 fn is_soft(request: &Request, execution: &Execution) -> bool {
     match request {
@@ -712,6 +726,7 @@ fn named_run(request: &Request) -> &str {
         Request::Reset { request, .. } => run_of(&request.workflow_execution),
         Request::PauseWorkflow(request) => &request.run_id,
         Request::UnpauseWorkflow(request) => &request.run_id,
+        Request::EndLease(request, _) => &request.run_id,
         Request::StartWorkflowTask(take) => &take.run_id,
         Request::StartActivityTask(take) => &take.run_id,
         Request::StartQueryTask(take) => &take.run_id,
@@ -736,6 +751,7 @@ fn named_run(request: &Request) -> &str {
         | Request::UpdateWithStart { .. }
         | Request::Message(..)
         | Request::Wake
+        | Request::Flush
         | Request::Prefetched { .. }
         | Request::Batched { .. } => "",
     }

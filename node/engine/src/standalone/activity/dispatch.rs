@@ -72,6 +72,8 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
                 build_id: request.build_id.clone(),
                 version: None,
                 control_queue: request.control_queue.clone(),
+                lease: request.lease,
+                is_lease_released: false,
             };
             let attempt = activity.attempt;
             tx.record(StandaloneRecord::Sdk {
@@ -140,6 +142,7 @@ pub fn token(state: &Standalone) -> Option<TaskToken> {
         started: start.time,
         request_id: start.request_id.clone(),
         generation: activity.generation,
+        lease: start.lease,
     };
     Some(TaskToken { run: state.run.run.clone(), task })
 }

@@ -28,8 +28,8 @@ use crate::{
     },
     workflow::{
         decide::activity::{
-            CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, reported,
-            server_failure,
+            CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, has_outlived_attempt,
+            is_final, is_released_by, lapsed_start, may_heartbeat_late, reported, server_failure,
         },
         reply::Reply,
     },
@@ -85,6 +85,12 @@ pub fn fail(
     reference: &AttemptRef,
     request: &RespondActivityTaskFailedRequest,
 ) -> Result<Reply, Reject> {
+    if find_earlier(tx, reference)?.is_some()
+        && !is_final(&body_of(&tx.state).activity, request.failure.as_ref())
+    {
+        return Ok(Reply::Done);
+    }
+
     find_started(tx, reference, &request.identity)?;
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(tx, Some(details))
@@ -145,6 +151,15 @@ pub fn heartbeat(
     details: Option<&Proto<Payloads>>,
     identity: &str,
 ) -> Result<Reply, Reject> {
+    if let Some(start) = find_earlier(tx, reference)? {
+        if !may_heartbeat_late(&start) {
+            return Err(unknown(tx));
+        }
+        if body_of(&tx.state).activity.started.is_none() {
+            return Ok(heartbeat_reply(tx));
+        }
+    }
+
     find_started(tx, reference, identity)?;
     if is_too_large(tx, details.map(|details| &details.0)) {
         fail_attempt(tx, Some(server_failure(HEARTBEAT_TOO_LARGE)), identity);
@@ -153,12 +168,33 @@ pub fn heartbeat(
     }
 
     record_progress(tx, details.cloned());
+    if is_released_by(&body_of(&tx.state).activity, details.map(|details| &details.0)) {
+        record(tx, [ActivityRecord::LeaseReleased]);
+    }
+
+    Ok(heartbeat_reply(tx))
+}
+
+fn heartbeat_reply(tx: &Transaction<'_>) -> Reply {
     let stage = Stage::of(&tx.state);
-    Ok(Reply::Heartbeat {
+    Reply::Heartbeat {
         cancel_requested: stage == Stage::CancelRequested,
         paused: stage == Stage::PauseRequested,
         reset: stage == Stage::ResetRequested,
-    })
+    }
+}
+
+/// The start of the referenced attempt if that is an earlier one. See [`has_outlived_attempt`].
+fn find_earlier(
+    tx: &Transaction<'_>,
+    reference: &AttemptRef,
+) -> Result<Option<ActivityStart>, Reject> {
+    let start = find(tx, reference, "")?;
+    let activity = &body_of(&tx.state).activity;
+    Ok(start.filter(|_| match reference {
+        AttemptRef::Token(token) => has_outlived_attempt(activity, token),
+        AttemptRef::Id { .. } => activity.started.is_none(),
+    }))
 }
 
 /// The start of the referenced attempt, or `None` if no attempt is started. A token proves that its
@@ -174,12 +210,19 @@ fn find(
     let Some(body) = tx.state.activity() else { return Err(unknown(tx)) };
     let activity = &body.activity;
 
-    let AttemptRef::Token(token) = reference else { return Ok(activity.started.clone()) };
-    let TokenTask::StandaloneActivity { attempt, started, request_id, generation } = &token.task
+    let AttemptRef::Token(token) = reference else {
+        return Ok(activity
+            .started
+            .clone()
+            .or_else(|| lapsed_start(activity, identity, tx.ctx.now)));
+    };
+    let TokenTask::StandaloneActivity { attempt, started, request_id, generation, lease } =
+        &token.task
     else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     };
-    if activity.attempt != *attempt || activity.generation != *generation {
+    let is_valid = activity.attempt == *attempt || has_outlived_attempt(activity, token);
+    if !is_valid || activity.generation != *generation {
         return Err(unknown(tx));
     }
 
@@ -189,6 +232,7 @@ fn find(
             time: *started,
             identity: identity.to_owned(),
             request_id: request_id.clone(),
+            lease: *lease,
             ..ActivityStart::default()
         },
     }))

@@ -26,10 +26,15 @@ pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
         .filter(|(_, at)| *at <= now)
         .map(|(kind, at)| (at, timeout_rank(kind), kind))
         .min_by_key(|(at, rank, _)| (*at, *rank));
-    let Some((_, _, kind)) = due else { return };
+    if let Some((_, _, kind)) = due {
+        fire(tx, kind, timed_out(kind));
+    }
+}
 
+/// Fires a timeout with this failure.
+pub(super) fn fire(tx: &mut Transaction<'_>, kind: TimeoutType, failure: Failure) {
     // Only the final failure has the previous one as its cause, so that causes do not pile up.
-    let plain = Failure { source: String::new(), ..timed_out(kind) };
+    let plain = Failure { source: String::new(), ..failure };
     let failure = described(tx, plain.clone());
     let retry_state = match kind {
         TimeoutType::ScheduleToClose if tx.state.cancel.is_some() => RetryState::CancelRequested,

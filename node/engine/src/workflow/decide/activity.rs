@@ -6,8 +6,8 @@
 //!
 //! The start of an attempt is recorded, but dispatch does not wait for the commit. If the record is
 //! lost in a leader change, the attempt is dispatched again and the first response wins; the task
-//! token has the contents of the lost record. That would be one attempt too many where only one is
-//! allowed, hence [`must_be_durable_before_dispatch`].
+//! token has the contents of the lost record. A lost attempt would not count towards a maximum,
+//! hence [`must_be_durable_before_dispatch`].
 //!
 //! The [timeouts and heartbeats] are Temporal's.
 //!
@@ -17,6 +17,7 @@ mod command;
 mod describe;
 mod dispatch;
 mod failure;
+mod lease;
 mod options;
 mod pause;
 pub(super) mod records;
@@ -35,6 +36,7 @@ pub use dispatch::{
     attach_input, priority, start_eagerly, start_task, undo_eager_starts, undo_start,
 };
 pub use failure::oversize;
+pub use lease::end_lease;
 pub use options::{current as current_options, update as update_options};
 pub use pause::{pause, unpause};
 pub use reset::reset;
@@ -47,6 +49,10 @@ pub use command::priority_error;
 pub(crate) use failure::{
     CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, kept, no_time_to_retry,
     reported, server_failure, timeout as timed_out,
+};
+pub(crate) use lease::{
+    Ending, ending, has_outlived_attempt, is_final, is_released_by, lapsed_start,
+    may_heartbeat_late,
 };
 pub use options::camel_case;
 pub(crate) use options::merge as merge_options;
@@ -71,15 +77,10 @@ use crate::workflow::{
 };
 
 /// Whether the start must be committed before the worker receives the task, because the attempt
-/// must not run twice.
+/// must not run twice: it counts towards a maximum, or holds a concurrency slot.
 pub fn must_be_durable_before_dispatch(activity: &Activity) -> bool {
-    // If the next leader dispatched it again, two attempts would share one concurrency slot.
-    activity.claim().is_some()
-        || activity
-            .scheduled
-            .retry_policy
-            .as_ref()
-            .is_some_and(|policy| policy.maximum_attempts == 1)
+    let policy = activity.scheduled.retry_policy.as_ref();
+    activity.claim().is_some() || policy.is_some_and(|policy| policy.maximum_attempts > 0)
 }
 
 /// Schedules a retry after this failure, or returns why there is none.

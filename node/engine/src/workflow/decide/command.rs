@@ -237,15 +237,8 @@ pub fn run(
     if tx.execution.is_running() && !tx.execution.is_paused() {
         for scheduled_event_id in eager {
             let request_id = activity::eager_request_id(tx, &task, scheduled_event_id);
-            outcome.eager_activities.extend(activity::start_eagerly(
-                tx,
-                scheduled_event_id,
-                identity,
-                &request_id,
-                task.build_id,
-                task.version,
-                task.control_queue,
-            ));
+            let started = activity::start_eagerly(tx, scheduled_event_id, &request_id, &task);
+            outcome.eager_activities.extend(started);
         }
     }
     Ok(outcome)

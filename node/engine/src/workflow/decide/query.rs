@@ -210,15 +210,12 @@ fn release_held(tx: &mut Transaction<'_>, is_due: impl Fn(&WorkflowQuery, Time) 
 }
 
 /// Attaches the buffered queries to the workflow task that is being started.
-pub fn attach(tx: &mut Transaction<'_>) -> Vec<u64> {
-    let mut attached = Vec::new();
-    for (id, query) in &mut tx.leader_state.queries {
+pub fn attach(tx: &mut Transaction<'_>) {
+    for query in tx.leader_state.queries.values_mut() {
         if query.state == QueryState::Buffered {
             query.state = QueryState::Attached;
-            attached.push(*id);
         }
     }
-    attached
 }
 
 /// The queries attached to the started task, for the poll response.

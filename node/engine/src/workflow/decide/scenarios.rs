@@ -15,6 +15,8 @@ mod core;
 mod history_limit;
 mod imports;
 mod last_task;
+mod leader_changes;
+mod leases;
 mod long_runs;
 mod matrix;
 mod nexus;

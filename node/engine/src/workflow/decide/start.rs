@@ -433,6 +433,7 @@ fn create<'a>(
     if eager {
         reply.eager_task =
             Some(workflow_task::start_eagerly(&mut tx, &request.identity, &request.request_id));
+        workflow_task::record_start(&mut tx);
     }
     StartDecided { current: replaced, new: Some(close(tx)), reply: Reply::Started(reply) }
 }

@@ -19,7 +19,11 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     base::{reject::Reject, token::TaskToken},
-    workflow::{execution::Sticky, record::InternalRecord},
+    lease::Lease,
+    workflow::{
+        execution::{SentWith, Sticky},
+        record::InternalRecord,
+    },
 };
 use everlog_types::{
     mutant::{self, Mutant},
@@ -58,6 +62,11 @@ pub fn complete(
     }
     if let Err(reject) = check_token(tx, token) {
         let has_written = activity::undo_eager_starts(tx, token);
+        if let Some(is_discarded) = workflow_task::resend_inline(tx, token) {
+            let mut reply = completed_reply(tx, Outcome { is_discarded, ..Outcome::default() });
+            reply.workflow_task = Some(workflow_task::started_reply(tx));
+            return Ok(Some(Reply::Completed(Box::new(reply))));
+        }
         return if has_written { Ok(Some(Reply::Rejected(reject))) } else { Err(reject) };
     }
     if tx.execution.is_paused() && request.force_create_new_workflow_task {
@@ -69,6 +78,7 @@ pub fn complete(
     debug_assert!(tx.workflow_task().is_some(), "a started task is pending");
     let first_scheduled =
         tx.workflow_task().map(|task| task.original_scheduled_time).unwrap_or_default();
+    let nonce = tx.leader_state.started.as_ref().map_or(0, |task| task.nonce);
     let heartbeat = request.force_create_new_workflow_task
         && request.commands.is_empty()
         && request.messages.is_empty();
@@ -91,7 +101,10 @@ pub fn complete(
     tx.group_markers.clear();
 
     match executed {
-        Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, first_scheduled))),
+        Ok(ended) => {
+            let lease = namespaces.lease;
+            Ok(Some(finish(tx, request, ended, nonce, heartbeat, first_scheduled, lease)))
+        }
         Err(bad) => {
             if !mutant::is(Mutant::CommandsHalfApplied) {
                 tx.roll_back(before);
@@ -275,13 +288,31 @@ fn set_sticky(tx: &mut Transaction<'_>, request: &RespondWorkflowTaskCompletedRe
     }
 }
 
-/// Finishes a completion: flushes buffered events, and schedules or starts the next task.
+/// The reply to a completion, without a next task.
+fn completed_reply(tx: &Transaction<'_>, outcome: Outcome) -> CompletedReply {
+    let reset_history_event_id =
+        if outcome.is_discarded { tx.execution.tasks.last_completed_started_event_id } else { 0 };
+    CompletedReply {
+        response: RespondWorkflowTaskCompletedResponse {
+            activity_tasks: outcome.eager_activities,
+            reset_history_event_id,
+            ..Default::default()
+        },
+        is_discarded: outcome.is_discarded,
+        workflow_task: None,
+    }
+}
+
+/// Finishes the completion of the task with this `nonce`: flushes buffered events, and schedules or
+/// starts the next task. One that it starts gets the `lease`.
 fn finish(
     tx: &mut Transaction<'_>,
     request: &RespondWorkflowTaskCompletedRequest,
     outcome: Outcome,
+    nonce: u64,
     heartbeat: bool,
     first_scheduled: Time,
+    lease: Option<Lease>,
 ) -> Reply {
     tx.buffering = false;
     query::task_completed(tx, &request.query_results);
@@ -291,17 +322,8 @@ fn finish(
     // After an error, it drops the run instead.
     let must_evict = outcome.is_discarded && !tx.execution.has_completed_task();
 
-    let reset_history_event_id =
-        if outcome.is_discarded { tx.execution.tasks.last_completed_started_event_id } else { 0 };
-    let mut reply = CompletedReply {
-        response: RespondWorkflowTaskCompletedResponse {
-            activity_tasks: outcome.eager_activities,
-            reset_history_event_id,
-            ..Default::default()
-        },
-        is_discarded: outcome.is_discarded,
-        workflow_task: None,
-    };
+    let Outcome { is_discarded, canceled_unstarted_activity, .. } = outcome;
+    let mut reply = completed_reply(tx, outcome);
 
     if tx.execution.is_running() {
         // Events that only attach callbacks to an accepted update need no new task.
@@ -322,7 +344,7 @@ fn finish(
 
         let needs_task = request.force_create_new_workflow_task
             || !tx.execution.tasks.buffered.is_empty()
-            || outcome.canceled_unstarted_activity;
+            || canceled_unstarted_activity;
         if needs_task {
             workflow_task::schedule(tx);
             if heartbeat {
@@ -348,6 +370,8 @@ fn finish(
                 build_id,
                 version.as_ref(),
                 after_heartbeat,
+                SentWith::Completion { nonce, is_discarded },
+                lease,
             );
             reply.workflow_task = Some(task);
         }

@@ -208,21 +208,7 @@ pub fn restore(tx: &mut Transaction<'_>) {
         return;
     }
 
-    if tx.leader_state.lacks_persisted(&tx.execution.updates) {
-        let known = std::mem::take(&mut tx.leader_state.updates);
-        let mut persisted: Vec<WaitingUpdate> = tx
-            .execution
-            .updates
-            .admitted
-            .iter()
-            .filter(|(id, _)| known.iter().all(|update| update.id != **id))
-            .map(|(id, update)| WaitingUpdate::from_persisted(id, update))
-            .collect();
-        persisted.sort_by(|one, other| (one.admitted, &one.id).cmp(&(other.admitted, &other.id)));
-        persisted.extend(known);
-        tx.leader_state.updates = persisted;
-    }
-
+    tx.leader_state.restore_updates(&tx.execution.updates);
     workflow_task::schedule_for_updates(tx);
 }
 

@@ -1,15 +1,19 @@
 //! Workflow tasks: scheduled, started, failed, timed out. [`super::task_response`] handles the
 //! worker's response.
 //!
-//! Only the leader knows that a task is started ([`crate::workflow::leader_state`]). The Started
-//! event gets its id at once, but is written together with the event that ends the task. After a
-//! leader change, the same task is pending again and the old task token is rejected.
+//! At first only the leader knows that a task is started ([`crate::workflow::leader_state`]). The
+//! Started event gets its id at once, but is written together with the event that ends the task.
+//! The next leader learns of the start from a record or from the task token (`failover`).
 
 mod fail;
+mod failover;
+mod lease;
 mod speculative;
 mod start;
 
-pub use fail::{check_token, end_attempt, fail_started, fail_waiting, no_poller, undo_start, wake};
+pub use fail::{end_attempt, fail_started, fail_waiting, no_poller, undo_start, wake};
+pub use failover::{check_token, lost_start, record_start, record_start_if_needed, resend_inline};
+pub use lease::end_lease;
 pub use speculative::schedule_for_updates;
 pub use start::{start_eagerly, start_inline, start_task, started_reply, unwritten_events};
 

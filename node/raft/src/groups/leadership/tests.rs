@@ -150,6 +150,23 @@ fn a_failed_transfer_costs_no_election() {
 }
 
 #[test]
+fn a_transfer_waits_for_the_soft_state_but_not_forever() {
+    for is_committed in [true, false] {
+        let mut cluster = Cluster::start();
+        let moved = Output::Moved { id: 7, outcome: Ok(()) };
+        cluster.world.replica_mut(ONE, FIRST).has_soft_state = true;
+        cluster.world.handle(ONE, Input::Move { id: 7, group: FIRST, target: Target::Node(TWO) });
+        cluster.run(SECOND);
+        assert!(cluster.has_output(ONE, Output::Gate { group: FIRST, gate: Gate::Draining }));
+        assert!(!cluster.has_output(ONE, moved.clone()));
+
+        cluster.world.replica_mut(ONE, FIRST).has_soft_state = !is_committed;
+        cluster.run(if is_committed { SECOND / 2 } else { 2 * SECOND });
+        assert!(cluster.has_output(ONE, moved));
+    }
+}
+
+#[test]
 fn a_leader_that_has_stepped_down_resumes_only_after_a_barrier() {
     let mut cluster = Cluster::start();
     let group = FIRST;

@@ -1,7 +1,7 @@
 //! Leadership transfers, and stepping down. Every transfer of a node begins here.
 //!
-//! A transfer closes the leader's [`Gate`] in stages, so that it rarely repeats a task or fails a
-//! call. It then asks the target to campaign, as in the [Raft dissertation], section 3.10. The
+//! A transfer closes the leader's [`Gate`] in stages, so that it repeats no task and rarely fails
+//! a call. It then has the target campaign, as in the [Raft dissertation], section 3.10. The
 //! leader stays in its term until the target requests its vote, so a transfer that fails costs no
 //! election.
 //!
@@ -29,11 +29,13 @@ use super::{
 };
 use crate::health::Grade;
 
-/// Time in which workers finish short tasks, and the shard persists the starts of the others.
+/// Time in which the starts on their way reach the shard, and workers finish short tasks.
 const WIND_DOWN: Duration = Duration::from_millis(150);
 /// After that, proposals in flight are awaited for this long, and checked at this interval.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
 const DRAIN_POLL_EVERY: Duration = Duration::from_millis(5);
+/// The commit of the application's soft state is awaited longer, because its loss repeats tasks.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// Maximum time for the target's election, besides its grace period.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum lag in entries of a target: writes would wait for it to catch up.
@@ -273,8 +275,14 @@ impl GroupState {
             }
             Stage::Draining if !cx.has_reached(stage_began + DRAIN_POLL_EVERY) => return,
             Stage::Draining => {
-                if self.replica.has_proposals_in_flight && !cx.has_reached(stage_began + DRAIN_MAX)
-                {
+                let wait_max = if self.replica.has_soft_state {
+                    FLUSH_MAX
+                } else if self.replica.has_proposals_in_flight {
+                    DRAIN_MAX
+                } else {
+                    Duration::ZERO
+                };
+                if !cx.has_reached(stage_began + wait_max) {
                     cx.after(DRAIN_POLL_EVERY);
                     return;
                 }

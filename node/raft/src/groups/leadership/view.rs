@@ -56,6 +56,8 @@ pub(crate) struct Replica {
     pub last_log: Option<LogPosition>,
     pub commit_index: u64,
     pub has_proposals_in_flight: bool,
+    /// The application knows something as the leader that the log does not.
+    pub has_soft_state: bool,
     pub rows: RowCondition,
     /// It knows what it has promised. See [`Trust`](crate::groups::trust::Trust).
     pub may_follow: bool,

@@ -11,17 +11,19 @@ use everlog_engine::{
     queue::{
         Config, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Rejection, Task, place,
     },
+    sticky::Placement,
 };
 use everlog_proto::api::enums::v1::TaskQueueType;
 use everlog_state::{
     base::token::{DeliveryId, TaskToken},
     task::OfferedTask,
 };
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     DispatchedTask, Message, PARTITIONS, Polled,
+    delivery::admit,
     nexus::NexusRequests,
     partition_of,
     partitions::Partitions,
@@ -44,7 +46,8 @@ pub(super) struct Driver {
     partitions: Arc<Partitions>,
     hosts: Hosts,
     queues: Queues,
-    polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
+    /// The origin and the caller of each poll that waits, or whose task is being started.
+    polls: BTreeMap<PollId, (NodeId, oneshot::Sender<Polled>)>,
     nexus: NexusRequests,
     context: NodeContext,
     mailbox: Sender<Message>,
@@ -150,14 +153,32 @@ impl Driver {
                 }
             }
             Message::Poll { key, poller, reply } => {
-                self.polls.insert(poller.id, reply);
+                let origin = delivery_of(&poller).origin;
+                if origin != self.context.me() {
+                    self.context.machine.deliveries().with(|machine| machine.polled(origin));
+                }
+                self.polls.insert(poller.id, (origin, reply));
                 self.poll(now, &key, poller);
             }
             Message::CancelPoll { id } => {
                 self.polls.remove(&id);
                 self.queues.cancel_poll(now, id);
             }
-            Message::Started { matched, task } => {
+            Message::OriginDown(node) => {
+                for (id, (_, reply)) in self.polls.extract_if(.., |_, poll| poll.0 == node) {
+                    self.queues.cancel_poll(now, id);
+                    let _ = reply.send(Polled::Lost);
+                }
+            }
+            Message::StartNexus { id, matched } => match self.nexus.poll_response(now, id) {
+                Some(task) => {
+                    let task = Box::new(DispatchedTask::Nexus(Box::new(task)));
+                    self.handle(Message::Started { matched, task, is_admitted: true });
+                }
+                // Its caller has given up.
+                None => self.handle(Message::NotStarted { matched }),
+            },
+            Message::Started { matched, task, is_admitted } => {
                 let waited = now.since(matched.task.queued_at);
                 self.context.metrics.task_started(&matched, waited);
                 self.context.load.task_started(&matched, waited);
@@ -173,24 +194,42 @@ impl Driver {
                         &matched.queue.namespace_id,
                         &matched.poller.worker_instance_key,
                     );
-                if has_stopped {
-                    self.abandon(&matched.poller);
-                }
-                self.add_to_delivery(*matched, &task);
+                let delivery = delivery_of(&matched.poller);
+                self.hold(delivery, *matched, &task);
 
-                let polled = Polled::Task { task, backlog, poll_delta };
-                self.respond(id, if has_stopped { Polled::Empty } else { polled });
+                let is_wanted = is_admitted && !has_stopped;
+                let polled = if is_wanted {
+                    Polled::Task { task, backlog, poll_delta }
+                } else {
+                    Polled::Lost
+                };
+                let is_received =
+                    self.polls.remove(&id).is_some_and(|(_, reply)| reply.send(polled).is_ok());
+                // A poll that still waits abandons its delivery itself when it fails.
+                if !is_received {
+                    self.context.machine.deliveries().with(|machine| machine.abandon(delivery));
+                }
+            }
+            Message::NotAdmitted { matched } => {
+                let Match { queue: key, task, poller, .. } = *matched;
+                self.respond(poller.id, Polled::Lost);
+                self.handle(Message::Returned { key, task });
             }
             Message::InDoubt { matched } => {
                 self.queues.match_failed(now, &matched.queue, &matched.task);
-                self.abandon(&matched.poller);
-                self.respond(matched.poller.id, Polled::Empty);
+                self.respond(matched.poller.id, Polled::Lost);
             }
             Message::Returned { key: queue, task } => {
                 self.queues.match_failed(now, &queue, &task);
-                match task.key.task {
-                    OfferedTask::Nexus { .. } => self.queues.offer(now, &queue, task),
-                    _ => self.handle(Message::Offer { key: queue, task }),
+                let is_here = is_owned(&self.context, &self.hosts, &queue);
+                match queue.kind {
+                    QueueKind::Nexus if is_here => self.queues.offer(now, &queue, task),
+                    // A sticky queue that has moved rejects the task, which is then offered again.
+                    kind if is_here || kind == QueueKind::Sticky => {
+                        self.handle(Message::Offer { key: queue, task });
+                    }
+                    // The next owner gets its own offers.
+                    _ => {}
                 }
             }
             Message::NotStarted { matched } => {
@@ -259,9 +298,11 @@ impl Driver {
             return false;
         }
 
-        let awaits_poll =
-            || self.hosts.is_new(key) && self.queues.describe_versions(now, key).is_empty();
-        !is_owned(&self.context, &self.hosts, key) || self.hosts.is_draining() || awaits_poll()
+        match self.hosts.placement(key) {
+            Placement::Elsewhere | Placement::Leaving => true,
+            Placement::Arriving => self.queues.describe_versions(now, key).is_empty(),
+            Placement::Unclaimed | Placement::Hosted => false,
+        }
     }
 
     /// The worker version that a task is routed to. `None` if the task must leave its sticky queue.
@@ -287,38 +328,41 @@ impl Driver {
     }
 
     fn respond(&mut self, id: PollId, polled: Polled) {
-        if let Some(reply) = self.polls.remove(&id) {
+        if let Some((_, reply)) = self.polls.remove(&id) {
             let _ = reply.send(polled);
         }
     }
 
     /// Starts a matched task in the background, and reports the outcome to this driver.
-    fn dispatch(&mut self, matched: Match) {
-        if let OfferedTask::Nexus { id } = matched.task.key.task {
-            self.dispatch_nexus_task(id, matched);
-            return;
-        }
-
+    fn dispatch(&self, matched: Match) {
         let context = self.context.clone();
         let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
-            let seats = context
-                .admission
-                .admit(Work::new(&matched.queue.namespace_id, Priority::Continue))
-                .await;
+            let namespace_id = matched.queue.namespace_id.clone();
+            let origin = delivery_of(&matched.poller).origin;
+            let matched = Box::new(matched);
+            if !admit(&context, origin).await {
+                return mailbox.send(&namespace_id, Message::NotAdmitted { matched }).await;
+            }
+            // A Nexus task has no shard: its request waits in the driver.
+            if let OfferedTask::Nexus { id } = matched.task.key.task {
+                return mailbox.send(&namespace_id, Message::StartNexus { id, matched }).await;
+            }
+
+            let seats = context.admission.admit(Work::new(&namespace_id, Priority::Continue)).await;
             let started = seats.hold(start_task(&context, &matched)).await;
             // The task may still be pending, and its next periodic offer minutes away.
             let failed = started.is_err().then(|| matched.task.key.run.clone());
 
-            let namespace_id = matched.queue.namespace_id.clone();
             let message = match started {
                 Ok(Some(task)) => {
-                    Message::Started { matched: Box::new(matched), task: Box::new(task) }
+                    // The start may have taken long. Until the response leaves, the task can still
+                    // return without the origin's word.
+                    let is_admitted = admit(&context, origin).await;
+                    Message::Started { matched, task: Box::new(task), is_admitted }
                 }
-                Ok(None) | Err(StartError::NotStarted) => {
-                    Message::NotStarted { matched: Box::new(matched) }
-                }
-                Err(StartError::InDoubt) => Message::InDoubt { matched: Box::new(matched) },
+                Ok(None) | Err(StartError::NotStarted) => Message::NotStarted { matched },
+                Err(StartError::InDoubt) => Message::InDoubt { matched },
             };
             mailbox.send(&namespace_id, message).await;
             if let Some(run) = failed {
@@ -327,37 +371,16 @@ impl Driver {
         });
     }
 
-    /// Notes a started task, so that it returns to its shard and its queue if its poll fails.
-    fn add_to_delivery(&self, matched: Match, task: &DispatchedTask) {
+    /// Holds a started task, so that it returns to its shard and its queue if its poll fails.
+    fn hold(&self, delivery: DeliveryId, matched: Match, task: &DispatchedTask) {
         let token = match task {
             DispatchedTask::Workflow(task) => TaskToken::decode(&task.response.task_token).ok(),
             DispatchedTask::Activity(task) => TaskToken::decode(&task.task_token).ok(),
             DispatchedTask::Nexus(_) => None,
         };
 
-        if let Some(id) = DeliveryId::of(&matched.poller.request_id) {
-            let queued = Some(Box::new((matched.queue, matched.task)));
-            self.context.machine.deliveries().add(id, Started { token, queued });
-        }
-    }
-
-    /// Returns the tasks that start for a poll, whose response will be empty.
-    fn abandon(&self, poller: &Poller) {
-        if let Some(id) = DeliveryId::of(&poller.request_id) {
-            self.context.machine.deliveries().abandon(id);
-        }
-    }
-
-    /// A Nexus task has no shard: its request waits on this node, unless the caller has given up.
-    fn dispatch_nexus_task(&mut self, id: u64, matched: Match) {
-        let now = self.context.clock.time();
-        match self.nexus.poll_response(now, id) {
-            Some(task) => self.handle(Message::Started {
-                matched: Box::new(matched),
-                task: Box::new(DispatchedTask::Nexus(Box::new(task))),
-            }),
-            None => self.handle(Message::NotStarted { matched: Box::new(matched) }),
-        }
+        let queued = Some(Box::new((matched.queue, matched.task)));
+        self.context.machine.deliveries().hold(delivery, Started { token, queued });
     }
 
     fn reject(&mut self, task: Task, reason: Rejection) {
@@ -370,10 +393,16 @@ impl Driver {
     }
 }
 
+fn delivery_of(poller: &Poller) -> DeliveryId {
+    DeliveryId::of(&poller.request_id).expect("the API gives each poll the id of its delivery")
+}
+
 /// Whether a queue belongs on this node.
 fn is_owned(context: &NodeContext, hosts: &Hosts, key: &QueueKey) -> bool {
-    let host = if key.kind == QueueKind::Sticky { hosts.last_known(key) } else { None };
-    host.or_else(|| context.router.queue_owner(key)) == Some(context.me())
+    match key.kind {
+        QueueKind::Sticky => hosts.placement(key) != Placement::Elsewhere,
+        _ => context.router.queue_owner(key) == Some(context.me()),
+    }
 }
 
 /// The configuration of each task queue of a partition whose settings were added, changed or

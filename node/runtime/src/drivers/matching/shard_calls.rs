@@ -2,6 +2,7 @@
 //! handlers are in [`shard_rpc`](super::shard_rpc).
 
 use everlog_engine::{
+    delivery::Reason,
     queue::{Match, Rejection, TaskKey, routed},
     workflow::{decide::activity::attach_input, request::Request},
 };
@@ -40,7 +41,10 @@ pub(super) async fn start_task(
         match history::event(context, &matched.task.key.run, *event_id).await {
             Ok(event) => attach_input(&mut task.0, event),
             // The attempt times out. Returning the task would offer it again at once.
-            Err(Reject::DataLoss(_)) => return Ok(None),
+            Err(Reject::DataLoss(_)) => {
+                report_given_up(context, &matched.task.key.run, Reason::Unreadable);
+                return Ok(None);
+            }
             Err(_) => return Err(StartError::InDoubt),
         }
     }
@@ -80,4 +84,14 @@ pub(super) async fn return_task(context: &NodeContext, task: TaskToken) -> Resul
         .rpc
         .call_leader(context.router.shard_of_slot(task.workflow().slot()), ReturnTask(task))
         .await
+}
+
+/// Counts and logs a started task that does not return, although no worker may have it.
+pub(super) fn report_given_up(context: &NodeContext, run: &RunKey, reason: Reason) {
+    context.metrics.task_given_up(reason);
+    tracing::warn!(
+        ?run,
+        reason = reason.name(),
+        "a started task may have reached no worker; if so, it waits for its timeout"
+    );
 }

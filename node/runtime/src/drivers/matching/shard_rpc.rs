@@ -125,12 +125,12 @@ async fn start_task(
     if !is_query {
         speculation.admit(group).await?;
     }
-    // Wait out a leadership transfer: the next leader would not know that the task was dispatched.
+    // Wait out a leadership transfer, which would have to commit this start first.
     group.transfer_finished().await;
 
     let reply = context.call(request).await?;
     if let Some((id, token)) = delivery.zip(reply.task_tokens().pop()) {
-        context.machine.deliveries().add(id, token.into());
+        context.machine.deliveries().hold(id, token.into());
     }
 
     Ok(match reply {

@@ -1,28 +1,21 @@
-//! This node's knowledge of [deliveries](everlog_api::delivery): the tasks that have recently
-//! started for each, and the ones that were abandoned.
+//! This node's [state machine of deliveries](everlog_engine::delivery), behind a lock: calls,
+//! queues, shards and the applied log all feed it, and none of them may wait for a mailbox.
 //!
-//! Any node may be the last that knows of a start. So it is noted by the owner of its queue, by the
-//! leader of its shard and, if it is in the log, by every replica. The node that abandons a delivery
-//! tells all the others, and each returns what it knows of. Returning a task twice has no effect.
+//! The matching service performs its outputs.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::Arc,
-    time::Duration,
+use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc};
+
+use everlog_common::random;
+use everlog_engine::{
+    delivery::{self, Admission, Outcome},
+    queue::{QueueKey, Task},
 };
-
-use everlog_engine::queue::{QueueKey, Task};
 use everlog_state::base::token::{DeliveryId, TaskToken};
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::id::NodeId;
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::Instant};
+use tokio::sync::{Notify, oneshot};
 
-/// Time for which the deliveries of other nodes, and the abandoned ones, are remembered. It covers
-/// the detection of a dead connection, and an election.
-const REMEMBERED_FOR: Duration = Duration::from_secs(30);
-/// Maximum number of those, and of the items in [`Undelivered`]. A task that is forgotten has to
-/// time out.
-const REMEMBERED_MAX: usize = 32_768;
+type Machine = delivery::Deliveries<Started>;
 
 /// A task that has started for a delivery.
 #[derive(Debug)]
@@ -39,195 +32,120 @@ impl From<TaskToken> for Started {
     }
 }
 
-/// The work that abandoned deliveries have caused.
-#[derive(Debug, Default)]
-pub struct Undelivered {
-    pub tasks: Vec<Started>,
-    /// The deliveries that the other nodes must be told of.
-    pub abandoned: Vec<DeliveryId>,
-}
-
 /// Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Deliveries {
     state: Arc<Mutex<State>>,
-    has_undelivered: Arc<Notify>,
+    has_output: Arc<Notify>,
 }
 
-#[derive(Default)]
 struct State {
-    /// The deliveries that this node has begun, and has neither finished nor abandoned.
-    open: HashMap<DeliveryId, Vec<Started>>,
-    /// The others. An abandoned one has `None`.
-    remembered: HashMap<DeliveryId, Option<Vec<Started>>>,
-    /// The keys of `remembered`, oldest first.
-    order: VecDeque<(Instant, DeliveryId)>,
-    undelivered: Undelivered,
+    machine: Machine,
+    /// The matches that wait for a node's answer, at most one for each poll. They learn whether it
+    /// has come.
+    waiters: BTreeMap<NodeId, Vec<oneshot::Sender<bool>>>,
 }
 
 impl Deliveries {
-    pub fn begin(&self, id: DeliveryId) {
-        self.state.lock().open.insert(id, Vec::new());
+    pub(super) fn new(me: NodeId) -> Deliveries {
+        let state = State { machine: Machine::new(me, random::seed()), waiters: BTreeMap::new() };
+        Deliveries { state: Arc::new(Mutex::new(state)), has_output: Arc::default() }
     }
 
-    pub fn finish(&self, id: DeliveryId) {
-        self.state.lock().open.remove(&id);
+    /// Calls the machine.
+    pub fn with<R>(&self, call: impl FnOnce(&mut Machine) -> R) -> R {
+        self.with_state(|state| call(&mut state.machine))
     }
 
-    /// Notes a start, for a delivery of any node.
-    pub fn add(&self, id: DeliveryId, task: Started) {
-        let state = &mut *self.state.lock();
-        if let Some(started) = state.open.get_mut(&id) {
-            return started.push(task);
-        }
-
-        match state.remember(id) {
-            Some(started) => {
-                // Most deliveries have one task, and many are remembered.
-                started.reserve_exact(usize::from(started.is_empty()));
-                started.push(task);
-            }
-            None => self.give_back(state, [task]),
-        }
+    pub fn hold(&self, id: DeliveryId, start: Started) {
+        self.with(|machine| machine.hold(id, start));
     }
 
-    /// Notes the activities that an applied entry has started.
-    pub(super) fn add_applied(&self, tokens: Vec<TaskToken>) {
+    /// Holds the tasks that an applied entry has started.
+    pub(super) fn hold_applied(&self, tokens: Vec<TaskToken>) {
         for token in tokens {
             if let Some(id) = token.request_id().and_then(DeliveryId::of) {
-                self.add(id, token.into());
+                self.hold(id, token.into());
             }
         }
     }
 
     /// Returns the tasks of a shard's reply whose caller has gone.
     pub fn add_unsent(&self, tokens: Vec<TaskToken>) {
-        self.give_back(&mut self.state.lock(), tokens.into_iter().map(Started::from));
+        self.with(|machine| machine.give_back(tokens.into_iter().map(Started::from)));
     }
 
-    /// Abandons a delivery on all nodes. No worker may have received its response, or ever will.
-    pub fn abandon(&self, id: DeliveryId) {
-        self.abandon_here(id);
-        let abandoned = &mut self.state.lock().undelivered.abandoned;
-        if abandoned.len() < REMEMBERED_MAX {
-            abandoned.push(id);
-            self.has_undelivered.notify_one();
+    /// Returns whether a task may go to a poll of `origin`. It may first wait for that node's answer.
+    pub async fn admit(&self, origin: NodeId, mut has_just_replied: bool) -> bool {
+        loop {
+            let step =
+                self.with_state(|state| match state.machine.admit(origin, has_just_replied) {
+                    Admission::Admitted => ControlFlow::Break(true),
+                    Admission::Rejected => ControlFlow::Break(false),
+                    Admission::Waiting => {
+                        let (waiter, answer) = oneshot::channel();
+                        state.waiters.entry(origin).or_default().push(waiter);
+                        ControlFlow::Continue(answer)
+                    }
+                });
+
+            has_just_replied = match step {
+                ControlFlow::Continue(answer) => answer.await.unwrap_or(false),
+                ControlFlow::Break(is_admitted) => return is_admitted,
+            };
         }
     }
 
-    /// Like [`Self::abandon`], without telling the other nodes.
-    pub fn abandon_here(&self, id: DeliveryId) {
+    /// Ends the question to `origin`, with its answer if it has one.
+    pub fn end_question(&self, origin: NodeId, answer: Option<Vec<(u64, Outcome)>>) {
+        let has_replied = answer.is_some();
+        let waiters = self.with_state(|state| {
+            match answer {
+                Some(outcomes) => state.machine.answered(origin, outcomes),
+                None => state.machine.unanswered(origin),
+            }
+            state.waiters.remove(&origin)
+        });
+
+        for waiter in waiters.into_iter().flatten() {
+            let _ = waiter.send(has_replied);
+        }
+    }
+
+    /// Resolves when the machine may have outputs. For one caller.
+    pub async fn has_output(&self) {
+        self.has_output.notified().await;
+    }
+
+    fn with_state<R>(&self, call: impl FnOnce(&mut State) -> R) -> R {
         let state = &mut *self.state.lock();
-        let started = state.open.remove(&id).into_iter().chain(state.remember(id).take());
-        self.give_back(state, started.flatten());
-    }
-
-    fn give_back(&self, state: &mut State, tasks: impl IntoIterator<Item = Started>) {
-        let room = REMEMBERED_MAX - state.undelivered.tasks.len();
-        let room = if mutant::is(Mutant::UndeliveredTaskDropped) { 0 } else { room };
-
-        let mut tasks = tasks.into_iter();
-        for task in tasks.by_ref().take(room) {
-            state.undelivered.tasks.push(task);
-            self.has_undelivered.notify_one();
+        let result = call(state);
+        if state.machine.has_output() {
+            self.has_output.notify_one();
         }
-
-        let dropped = tasks.count();
-        if dropped > 0 {
-            tracing::warn!(dropped, "too many tasks wait for their return; some will time out");
-        }
-    }
-
-    /// Waits until deliveries have been abandoned, or tasks have started for such.
-    pub async fn undelivered(&self) -> Undelivered {
-        self.has_undelivered.notified().await;
-        std::mem::take(&mut self.state.lock().undelivered)
-    }
-}
-
-impl State {
-    fn remember(&mut self, id: DeliveryId) -> &mut Option<Vec<Started>> {
-        let now = Instant::now();
-        while let Some((at, oldest)) = self.order.front()
-            && (now - *at > REMEMBERED_FOR || self.order.len() >= REMEMBERED_MAX)
-        {
-            self.remembered.remove(oldest);
-            self.order.pop_front();
-        }
-
-        self.remembered.entry(id).or_insert_with(|| {
-            self.order.push_back((now, id));
-            Some(Vec::new())
-        })
+        result
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use everlog_common::random;
-    use everlog_state::base::token::TokenTask;
-    use everlog_types::{
-        key::{RunKey, WorkflowKey},
-        time::Time,
-    };
+    use futures::FutureExt as _;
 
     use super::*;
 
-    fn new_id() -> DeliveryId {
-        DeliveryId::of(&random::uuid().to_string()).unwrap()
-    }
+    #[test]
+    fn a_match_waits_for_the_answer_of_a_node_that_has_been_quiet() {
+        let deliveries = Deliveries::new(NodeId::new(1));
+        let origin = NodeId::new(2);
+        assert_eq!(deliveries.admit(origin, true).now_or_never(), Some(true));
 
-    fn token(id: DeliveryId) -> TaskToken {
-        let run = RunKey {
-            workflow: WorkflowKey::new(&"namespace".into(), "activity"),
-            run_id: "run".into(),
-        };
-        let task = TokenTask::StandaloneActivity {
-            attempt: 1,
-            started: Time(1),
-            request_id: id.request_id(7),
-            generation: 0,
-        };
-        TaskToken { run, task }
-    }
+        for (answer, is_admitted) in [(Some(Vec::new()), true), (None, false)] {
+            let mut admission = Box::pin(deliveries.admit(origin, false));
+            assert_eq!(admission.as_mut().now_or_never(), None);
+            assert_eq!(deliveries.has_output().now_or_never(), Some(()));
 
-    fn returned(deliveries: &Deliveries) -> Vec<TaskToken> {
-        let tasks = std::mem::take(&mut deliveries.state.lock().undelivered.tasks);
-        tasks.into_iter().filter_map(|task| task.token).collect()
-    }
-
-    #[tokio::test]
-    async fn only_the_tasks_of_abandoned_deliveries_are_returned() {
-        let deliveries = Deliveries::default();
-        let [early, late, sent, foreign] = std::array::from_fn(|_| new_id());
-        [early, late, sent].into_iter().for_each(|id| deliveries.begin(id));
-        deliveries.add_applied([early, sent, foreign].map(token).into());
-        assert_eq!(returned(&deliveries), []);
-
-        deliveries.finish(sent);
-        deliveries.abandon(early);
-        deliveries.abandon(late);
-        assert_eq!(returned(&deliveries), [token(early)]);
-
-        deliveries.add_applied([late, sent].map(token).into());
-        deliveries.abandon_here(foreign);
-        assert_eq!(returned(&deliveries), [token(late), token(foreign)]);
-        assert_eq!(deliveries.undelivered().await.abandoned, [early, late]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn memory_is_bounded_but_an_open_delivery_is_never_forgotten() {
-        let deliveries = Deliveries::default();
-        let open = new_id();
-        deliveries.begin(open);
-        deliveries.add_applied(vec![token(open)]);
-
-        deliveries.add_applied((0..REMEMBERED_MAX + 10).map(|_| token(new_id())).collect());
-        assert_eq!(deliveries.state.lock().remembered.len(), REMEMBERED_MAX);
-
-        tokio::time::advance(REMEMBERED_FOR * 2).await;
-        deliveries.abandon(open);
-        assert_eq!(deliveries.state.lock().remembered.len(), 1);
-        assert_eq!(returned(&deliveries), [token(open)]);
+            deliveries.end_question(origin, answer);
+            assert_eq!(admission.now_or_never(), Some(is_admitted));
+        }
     }
 }

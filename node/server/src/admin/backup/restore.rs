@@ -221,7 +221,7 @@ impl Opened {
         let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
         let options = Options { allow_tail_loss, ..storage::prepare(&config, dir).await? };
         let store = Arc::new(storage::open_store(path, options).await?);
-        let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
+        let machine = Arc::new(StateMachine::new(config.node_id, dir.shards() as u16, None));
         let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
         Ok(Opened {
             groups: groups.collect::<Result<_>>()?,

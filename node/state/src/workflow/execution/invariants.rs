@@ -67,6 +67,14 @@ impl Execution {
                 "a written task has its event"
             );
         }
+        if let Some(start) = &tasks.started {
+            assert!(self.is_running(), "a closed run has no started task");
+            assert_ne!(
+                start.speculative.is_some(),
+                tasks.pending.is_some(),
+                "a started task is either speculative or pending"
+            );
+        }
 
         for event in &tasks.buffered {
             assert_eq!(event.event_id, 0, "a buffered event has no id");

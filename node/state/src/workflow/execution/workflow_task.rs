@@ -6,7 +6,11 @@ use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared};
+use super::started_task::StartedTask;
+use crate::base::{
+    codec::{self, Proto},
+    shared::Shared,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tasks {
@@ -28,6 +32,21 @@ pub struct Tasks {
     pub failing_local_activity: Option<Shared<FailingLocalActivity>>,
     /// Events that arrived while a workflow task was started. They have no ids yet.
     pub buffered: Vec<Shared<Proto<HistoryEvent>>>,
+    /// The started task, for the next leader. Decisions use the leader's own copy, since a short
+    /// task is never recorded here.
+    #[serde(rename = "+started", default, skip_serializing_if = "codec::is_default")]
+    pub started: Option<Shared<RecordedStart>>,
+}
+
+/// A started workflow task, with the rest of the leader's state that its completion depends on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecordedStart {
+    pub task: StartedTask,
+    /// Set if the task is speculative.
+    pub speculative: Option<WorkflowTask>,
+    /// The ids of the updates that the worker has got and not answered, also with earlier tasks of
+    /// a chain of heartbeats.
+    pub sent_updates: Vec<String>,
 }
 
 /// The workflow task failures and timeouts since the last completed task.
@@ -70,7 +89,7 @@ pub struct FailingLocalActivity {
     pub is_persistent: bool,
 }
 
-/// A scheduled workflow task. Only the leader's state records whether it is started.
+/// A scheduled workflow task, whether or not it is started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkflowTask {
     /// For a transient task: the id its Scheduled event would get.

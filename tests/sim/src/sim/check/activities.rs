@@ -1,6 +1,6 @@
 //! Invariant (I7): an activity closes exactly once. An acknowledged result is in the history
 //! exactly once, a rejected one never, and it comes from the attempt that the history names. An
-//! activity limited to one attempt runs at most once, despite crashes.
+//! activity runs at most as often as its retry policy allows, despite crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ const ONCE: &str = "an activity closes exactly once (I7)";
 const RESULT: &str =
     "a result that was acknowledged is in the history once, a rejected one never (I1, I24)";
 const ATTEMPT: &str = "a result is of the attempt that the history names (I7)";
-const AT_MOST_ONCE: &str = "an activity with one attempt runs at most once (I7)";
+const MAXIMUM: &str = "an activity runs at most its maximum number of attempts (I7)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let records = &evidence.sim.records;
@@ -94,17 +94,17 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             return violated(RESULT, workflow, text);
         }
     }
-    let mut once = BTreeMap::new();
-    for execution in records.executions.iter().filter(|execution| execution.once) {
-        let times: &mut u32 =
-            once.entry((execution.run.clone(), execution.scheduled_event_id)).or_default();
+    let mut limited = BTreeMap::new();
+    for execution in records.executions.iter().filter(|execution| execution.attempts_max > 0) {
+        let times: &mut i32 =
+            limited.entry((execution.run.clone(), execution.scheduled_event_id)).or_default();
         *times += 1;
-        if *times > 1 {
+        if *times > execution.attempts_max {
             let text = format!(
                 "activity {} of {:?} ran {times} times",
                 execution.scheduled_event_id, execution.run
             );
-            return violated(AT_MOST_ONCE, &execution.run.workflow.workflow_id, text);
+            return violated(MAXIMUM, &execution.run.workflow.workflow_id, text);
         }
     }
     Ok(())

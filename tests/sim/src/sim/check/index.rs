@@ -63,6 +63,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 evidence.sim.activity_state(wanted).filter(|_| is_here(evidence, wanted, shard))
             {
                 tasks.extend(standalone::activity::stored_task(&state));
+                let pending = everlog_state::standalone::rows::pending_row(&state);
+                expected.extend(pending.map(|(key, row)| (key, Some(row))));
                 derive(&mut fresh, &*state);
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(

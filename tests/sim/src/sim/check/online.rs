@@ -44,6 +44,7 @@ pub fn online(sim: &mut Sim, shard: usize, changes: &[Change]) {
     super::limits::online(sim, changes);
     super::waits::online(sim, changes);
     for change in changes {
+        super::workflow_tasks::online(sim, change);
         count(sim, change);
     }
 }

@@ -1,5 +1,5 @@
 //! Invariant: an acknowledged standalone activity closes once, with the outcome that its client and
-//! workers observed. If it is limited to one attempt, it has at most one.
+//! workers observed. It runs at most its maximum number of attempts.
 
 use everlog_state::standalone::state::Status;
 
@@ -22,8 +22,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 format!("{:?} was observed, but it is {:?}", wanted.observed, state.status),
             );
         }
-        if wanted.attempts_max == 1 && wanted.attempts.len() > 1 {
-            return violated(INVARIANT, id, format!("{} attempts of one", wanted.attempts.len()));
+        let (attempts, maximum) = (wanted.attempts.len(), wanted.attempts_max as usize);
+        if maximum > 0 && attempts > maximum {
+            return violated(INVARIANT, id, format!("{attempts} attempts of {maximum}"));
         }
         let completed: Vec<usize> = (0..wanted.attempts.len())
             .filter(|number| {

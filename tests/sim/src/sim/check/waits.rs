@@ -15,7 +15,7 @@ const INVARIANT: &str = "every open workflow has a reason to wait";
 
 pub(super) fn online(sim: &mut Sim, changes: &[Change]) {
     for execution in changes.iter().filter_map(|change| change.prepared.clone()) {
-        // The view of a new leader.
+        // The view of a leader that knows of no started task.
         let state = StateReply { execution, started: None, speculative: None, is_current: true };
         if let Some(fault) = fault(&state) {
             sim.fail(

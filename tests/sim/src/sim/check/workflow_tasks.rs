@@ -1,30 +1,67 @@
 //! Invariant (I13, I14): the commands of a workflow task take effect atomically, once, and only for
 //! the task's holder. An accepted completion was computed from a prefix of the final history.
-//! Replaying the history yields the same commands at every task.
+//! Replaying the history yields the same commands at every task. No leader forgets a task whose
+//! start is committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::api::{
     command::v1::{Command, command::Attributes as Attrs},
     enums::v1::{CommandType, EventType},
     history::v1::{HistoryEvent, history_event::Attributes},
 };
-use everlog_state::base::event::event_type;
+use everlog_state::{
+    base::event::event_type,
+    workflow::record::{Change, InternalRecord, Record},
+};
 
 use super::{Checked, Evidence, Run, violated};
 use crate::{
     machine,
     record::{self, CallStatus},
+    sim::Sim,
 };
 
 const ONCE: &str =
     "an accepted answer to a workflow task is there once, a rejected one never (I1, I13)";
 const OBSERVED: &str = "a worker sees a prefix of the final history (I3)";
 const ALL: &str = "the commands of a workflow task take effect all together (I13, I14)";
+const KEPT: &str = "a workflow task whose start is committed stays with its worker (I13)";
+
+/// Checks that a committed start is only replaced when its task has ended, or has been returned.
+pub(super) fn online(sim: &mut Sim, change: &Change) {
+    let mut has_ended = false;
+    for record in &change.records {
+        let start = match record {
+            Record::Internal(InternalRecord::TaskStarted(start)) => start.as_deref(),
+            _ => {
+                has_ended |= matches!(record, Record::Internal(InternalRecord::TaskEnded))
+                    || record.events().any(|it| it.event_type() == EventType::WorkflowTaskStarted);
+                continue;
+            }
+        };
+
+        let nonce = start.map(|start| start.task.nonce);
+        if let Some(before) = sim.records.recorded_starts.remove(&change.run)
+            && nonce != Some(before)
+            && !has_ended
+            && !sim.records.returned_starts.contains(&before)
+        {
+            let text = format!("the task with the nonce {before} of {:?} is gone", change.run);
+            sim.fail(KEPT, Some(&change.run.workflow.workflow_id), text);
+        }
+        if let Some(start) = start.filter(|start| start.speculative.is_none()) {
+            sim.coverage.hit("the start of a workflow task was recorded");
+            sim.records.recorded_starts.insert(change.run.clone(), start.task.nonce);
+        }
+        has_ended = false;
+    }
+}
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let records = &evidence.sim.records;
     let mut seen: BTreeMap<usize, u32> = BTreeMap::new();
+    let mut completed_tasks = BTreeSet::new();
     for run in &evidence.runs {
         for event in run.events_of(EventType::WorkflowTaskCompleted) {
             let Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) = &event.attributes
@@ -42,7 +79,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             let (Some(number), Some(sent)) = (number, sent) else {
                 return violated(ONCE, run.workflow(), format!("no caller sent {name}"));
             };
-            if sent.run != *run.execution.key() || sent.spent {
+            let is_first = completed_tasks.insert((&sent.run, sent.nonce));
+            if sent.run != *run.execution.key() || sent.spent || !is_first {
                 return violated(
                     ONCE,
                     run.workflow(),
@@ -58,7 +96,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let times = seen.get(&number).copied().unwrap_or_default();
         let wrong = match completion.ended {
             Some(CallStatus::Acknowledged) if completion.discarded => times != 0,
-            Some(CallStatus::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
+            // A new leader also acknowledges a repeated completion, to send the next task again.
+            Some(CallStatus::Acknowledged) => {
+                !completed_tasks.contains(&(&completion.run, completion.nonce))
+                    && !evidence.may_be_deleted(workflow)
+            }
             Some(CallStatus::Rejected) => times != 0,
             _ => times > 1,
         };

@@ -1,7 +1,7 @@
 //! Dispatch of activity attempts to workers.
 
 use everlog_proto::api::{
-    common::v1::WorkflowExecution, history::v1::history_event::Attributes,
+    common::v1::WorkflowExecution, enums::v1::TimeoutType, history::v1::history_event::Attributes,
     workflowservice::v1::PollActivityTaskQueueResponse,
 };
 use everlog_state::{
@@ -14,14 +14,11 @@ use everlog_state::{
     },
 };
 
-use crate::{
-    deployment::WorkerVersion,
-    workflow::{
-        decide::{CompletedTask, Decided, claim::lacking_claim, workflow_task},
-        reply::Reply,
-        request::{StartActivityTask, TaskRouting},
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::{CompletedTask, Decided, claim::lacking_claim, workflow_task},
+    reply::Reply,
+    request::{StartActivityTask, TaskRouting},
+    transaction::Transaction,
 };
 
 pub use everlog_state::workflow::pending::priority;
@@ -72,6 +69,8 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
                 build_id: request.build_id.clone(),
                 version: request.routing.version.clone(),
                 control_queue: request.control_queue.clone(),
+                lease: request.lease,
+                is_lease_released: false,
             };
             begin(tx, request.scheduled_event_id, start);
         }
@@ -110,11 +109,8 @@ fn must_transition(tx: &Transaction<'_>, routing: &TaskRouting) -> bool {
 pub fn start_eagerly(
     tx: &mut Transaction<'_>,
     scheduled_event_id: i64,
-    identity: &str,
     request_id: &str,
-    build_id: &str,
-    version: Option<&WorkerVersion>,
-    control_queue: &str,
+    completed: &CompletedTask<'_>,
 ) -> Option<PollActivityTaskQueueResponse> {
     let activity = tx.execution.activities.get(&scheduled_event_id)?;
     if activity.started.is_some() || tx.ctx.limits.queue_concurrency.contains_key(activity.queue())
@@ -124,11 +120,13 @@ pub fn start_eagerly(
 
     let start = ActivityStart {
         time: tx.now(),
-        identity: identity.to_owned(),
+        identity: completed.identity.to_owned(),
         request_id: request_id.to_owned(),
-        build_id: build_id.to_owned(),
-        version: version.cloned(),
-        control_queue: control_queue.to_owned(),
+        build_id: completed.build_id.to_owned(),
+        version: completed.version.cloned(),
+        control_queue: completed.control_queue.to_owned(),
+        lease: completed.namespaces.activity_lease,
+        is_lease_released: false,
     };
     let lacks_input = activity.is_input_in_history;
     begin(tx, scheduled_event_id, start);
@@ -151,36 +149,42 @@ pub(in crate::workflow::decide) fn eager_request_id(
     task: &CompletedTask<'_>,
     scheduled_event_id: i64,
 ) -> String {
-    let delivery = task.namespaces.delivery.or_else(|| DeliveryId::of(&tx.ctx.uuid()));
-    delivery
-        .expect("a UUID contains an id")
-        .request_id(eager_suffix(task.nonce, scheduled_event_id))
+    let id = task.namespaces.delivery.map_or_else(|| tx.ctx.uuid(), DeliveryId::request_id);
+    let suffix = eager_suffix(task.nonce, scheduled_event_id);
+    format!("{}{suffix}", &id[..id.len() - suffix.len()])
 }
 
-fn eager_suffix(nonce: u64, scheduled_event_id: i64) -> u32 {
-    (nonce ^ scheduled_event_id.cast_unsigned()) as u32
+fn eager_suffix(nonce: u64, scheduled_event_id: i64) -> String {
+    format!("{:08x}", (nonce ^ scheduled_event_id.cast_unsigned()) as u32)
 }
 
 /// Undoes the eager starts of a completed workflow task, whose worker has repeated the completion
-/// and so has not received them. Returns whether there were any.
+/// and so has not received them. Returns whether any was undone.
 ///
-/// An attempt that must not run twice stays started: a proxy may have repeated the request, and
-/// have delivered the first response.
+/// A proxy may have repeated the request, and have delivered the first response. So an attempt that
+/// must not run twice is used up: it times out now if another can follow, and otherwise stays
+/// started.
 pub fn undo_eager_starts(tx: &mut Transaction<'_>, completed: &TaskToken) -> bool {
     let TokenTask::Workflow { nonce, .. } = completed.task else { return false };
     let is_stranded = |(id, activity): &(&i64, &Activity)| {
         let Some(start) = &activity.started else { return false };
-        let delivery = DeliveryId::of(&start.request_id);
-        delivery.is_some_and(|it| it.request_id(eager_suffix(nonce, **id)) == start.request_id)
-            && !super::must_be_durable_before_dispatch(activity)
+        start.request_id.ends_with(&eager_suffix(nonce, **id))
     };
 
     let activities = tx.execution.activities.iter().map(|(id, activity)| (id, &**activity));
     let stranded: Vec<i64> = activities.filter(is_stranded).map(|(id, _)| *id).collect();
-    for scheduled_event_id in &stranded {
-        tx.record_activity(*scheduled_event_id, ActivityRecord::Returned);
+
+    let mut is_undone = false;
+    for id in stranded {
+        if super::must_be_durable_before_dispatch(super::records::pending(tx, id)) {
+            let timeout = super::failure::timeout(TimeoutType::StartToClose);
+            is_undone |= super::retry(tx, id, Some(&timeout)).is_ok();
+        } else {
+            tx.record_activity(id, ActivityRecord::Returned);
+            is_undone = true;
+        }
     }
-    !stranded.is_empty()
+    is_undone
 }
 
 /// Completes a task with the input and header of its Scheduled event, because the state has no copy

@@ -20,6 +20,7 @@ pub(crate) const CANCEL_DETAILS_TOO_LARGE: &str = "Cancel details exceed size li
 pub(crate) const HEARTBEAT_TOO_LARGE: &str = "Heartbeat details exceed size limit.";
 const FAILURE_TOO_LARGE: &str = "Failure exceeds size limit.";
 
+const WORKER_LOST: &str = "its worker is gone, or no longer runs the attempt";
 const NO_TIME_TO_RETRY: &str = "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
 /// Maximum depth of causes in a truncated failure.
@@ -49,6 +50,14 @@ fn wrapped(message: &str, non_retryable: bool, cause: Option<Failure>) -> Failur
 
 pub(crate) fn timeout(kind: TimeoutType) -> Failure {
     timed_out(format!("activity {} timeout", timeout_name(kind)), kind)
+}
+
+/// The timeout of an attempt whose lease has lapsed. Its type is that of the timeout that would have
+/// shown the loss of the worker, so that workflows and retry policies treat both alike.
+pub(super) fn lapse(has_heartbeat_timeout: bool) -> (TimeoutType, Failure) {
+    let kind =
+        if has_heartbeat_timeout { TimeoutType::Heartbeat } else { TimeoutType::StartToClose };
+    (kind, timed_out(format!("activity {} timeout: {WORKER_LOST}", timeout_name(kind)), kind))
 }
 
 /// The schedule-to-close timeout reported when a retry would start after the expiration.

@@ -25,7 +25,7 @@ use everlog_state::{
 use everlog_types::mutant::{self, Mutant};
 use prost::Message;
 
-use super::{failure, records};
+use super::{failure, lease, records};
 use crate::workflow::{
     decide::{Decided, workflow_task::schedule_if_needed},
     reply::Reply,
@@ -79,6 +79,11 @@ pub fn fail(
     request: &RespondActivityTaskFailedRequest,
 ) -> Decided {
     let mut attempt = find(tx, reference, &request.identity)?.started()?;
+    let activity = records::pending(tx, attempt.scheduled_event_id);
+    if attempt.is_earlier && !lease::is_final(activity, request.failure.as_ref()) {
+        return Ok(Some(Reply::Done));
+    }
+
     #[allow(deprecated, reason = "workers without deployments send only this")]
     if let Some(stamp) = &request.worker_version {
         attempt.start.build_id.clone_from(&stamp.build_id);
@@ -140,6 +145,13 @@ pub fn heartbeat(
     identity: &str,
 ) -> Decided {
     let attempt = find(tx, reference, identity)?.started()?;
+    if attempt.is_earlier && !lease::may_heartbeat_late(&attempt.start) {
+        return Err(Reject::activity_not_found());
+    }
+    if attempt.is_earlier && records::pending(tx, attempt.scheduled_event_id).started.is_none() {
+        return Ok(Some(heartbeat_reply(tx, attempt.scheduled_event_id)));
+    }
+
     if is_too_large(tx, details.map(|details| &details.0)) {
         let failure = failure::server_failure(failure::HEARTBEAT_TOO_LARGE);
         end_attempt(tx, &attempt, Some(failure), Cause::Unspecified, identity);
@@ -153,31 +165,46 @@ pub fn heartbeat(
     if attempt.start.identity.is_empty() && !identity.is_empty() {
         tx.record_activity(attempt.scheduled_event_id, ActivityRecord::Worker(identity.to_owned()));
     }
-
     let activity = records::pending(tx, attempt.scheduled_event_id);
-    Ok(Some(Reply::Heartbeat {
+    if lease::is_released_by(activity, details.map(|details| &details.0)) {
+        tx.record_activity(attempt.scheduled_event_id, ActivityRecord::LeaseReleased);
+    }
+
+    Ok(Some(heartbeat_reply(tx, attempt.scheduled_event_id)))
+}
+
+fn heartbeat_reply(tx: &Transaction<'_>, scheduled_event_id: i64) -> Reply {
+    let activity = records::pending(tx, scheduled_event_id);
+    Reply::Heartbeat {
         cancel_requested: activity.cancel_requested(),
         paused: activity.is_paused(),
         reset: activity.is_reset,
-    }))
+    }
 }
 
 /// The activity that a response refers to, and the start of its current attempt, if any.
 struct Found {
     scheduled_event_id: i64,
     start: Option<ActivityStart>,
+    /// The start is that of an earlier attempt. See [`lease::has_outlived_attempt`].
+    is_earlier: bool,
 }
 
 /// A started attempt.
 struct Attempt {
     scheduled_event_id: i64,
     start: ActivityStart,
+    is_earlier: bool,
 }
 
 impl Found {
     fn started(self) -> Result<Attempt, Reject> {
         let start = self.start.ok_or_else(Reject::activity_not_found)?;
-        Ok(Attempt { scheduled_event_id: self.scheduled_event_id, start })
+        Ok(Attempt {
+            scheduled_event_id: self.scheduled_event_id,
+            start,
+            is_earlier: self.is_earlier,
+        })
     }
 }
 
@@ -187,7 +214,7 @@ fn find(tx: &Transaction<'_>, reference: &ActivityRef, identity: &str) -> Result
     }
     match reference {
         ActivityRef::Token(token) => find_by_token(tx, token, identity),
-        ActivityRef::Id { activity_id, .. } => find_by_id(tx, activity_id),
+        ActivityRef::Id { activity_id, .. } => find_by_id(tx, activity_id, identity),
     }
 }
 
@@ -195,7 +222,13 @@ fn find(tx: &Transaction<'_>, reference: &ActivityRef, identity: &str) -> Result
 /// lost.
 fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Result<Found, Reject> {
     let TokenTask::Activity {
-        scheduled_event_id, attempt, started, request_id, generation, ..
+        scheduled_event_id,
+        attempt,
+        started,
+        request_id,
+        generation,
+        lease,
+        ..
     } = &token.task
     else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
@@ -205,9 +238,12 @@ fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Res
         .execution
         .activities
         .get(scheduled_event_id)
-        .filter(|activity| activity.attempt == *attempt || mutant::is(Mutant::OldAttemptCompletes))
         .filter(|activity| activity.generation == *generation)
         .ok_or_else(Reject::activity_not_found)?;
+    let is_earlier = lease::has_outlived_attempt(activity, token);
+    if activity.attempt != *attempt && !is_earlier && !mutant::is(Mutant::OldAttemptCompletes) {
+        return Err(Reject::activity_not_found());
+    }
 
     let start = match &activity.started {
         Some(start) if start.time == *started && start.request_id == *request_id => start.clone(),
@@ -215,13 +251,14 @@ fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Res
             time: *started,
             identity: identity.to_owned(),
             request_id: request_id.clone(),
+            lease: *lease,
             ..ActivityStart::default()
         },
     };
-    Ok(Found { scheduled_event_id: *scheduled_event_id, start: Some(start) })
+    Ok(Found { scheduled_event_id: *scheduled_event_id, start: Some(start), is_earlier })
 }
 
-fn find_by_id(tx: &Transaction<'_>, activity_id: &str) -> Result<Found, Reject> {
+fn find_by_id(tx: &Transaction<'_>, activity_id: &str, identity: &str) -> Result<Found, Reject> {
     if activity_id.is_empty() {
         return Err(Reject::InvalidArgument("ActivityId is not set on request.".into()));
     }
@@ -233,7 +270,12 @@ fn find_by_id(tx: &Transaction<'_>, activity_id: &str) -> Result<Found, Reject> 
                      check workflow execution history for more details"
             ))
         })?;
-    Ok(Found { scheduled_event_id: *scheduled_event_id, start: activity.started.clone() })
+    let lapsed = lease::lapsed_start(activity, identity, tx.now());
+    Ok(Found {
+        scheduled_event_id: *scheduled_event_id,
+        is_earlier: lapsed.is_some(),
+        start: lapsed.or_else(|| activity.started.clone()),
+    })
 }
 
 /// Fails the attempt, then retries or fails the activity.

@@ -158,6 +158,7 @@ impl Scenario {
             request_id: format!("poll-{}", task.scheduled_event_id),
             build_id: String::new(),
             routing: TaskRouting::default(),
+            lease: None,
         }))
         .expect("the task is there");
     }
@@ -244,6 +245,7 @@ impl Scenario {
             build_id: String::new(),
             control_queue: String::new(),
             routing: TaskRouting::default(),
+            lease: None,
         };
         match self.request(Request::StartActivityTask(start)).expect("a poller is never rejected") {
             Reply::ActivityTask(task, _) => Some(*task),

@@ -5,7 +5,7 @@
 
 use everlog_proto::api::{
     enums::v1::{RetryState, TimeoutType},
-    failure::v1::failure::FailureInfo,
+    failure::v1::{Failure, failure::FailureInfo},
     history::v1::{ActivityTaskTimedOutEventAttributes, history_event::Attributes},
 };
 use everlog_state::{
@@ -56,7 +56,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         let attempt =
             tx.execution.activities.get(&due.scheduled_event_id).map(|activity| activity.attempt);
         if attempt == Some(due.attempt) {
-            closed |= time_out(tx, due.scheduled_event_id, due.kind);
+            closed |= time_out(tx, due.scheduled_event_id, due.kind, failure::timeout(due.kind));
         }
     }
 
@@ -96,8 +96,13 @@ pub(super) fn deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutTyp
     running.into_iter().flatten()
 }
 
-fn time_out(tx: &mut Transaction<'_>, scheduled_event_id: i64, kind: TimeoutType) -> bool {
-    let failure = failure::timeout(kind);
+/// Fires a timeout. Returns whether that has closed the activity.
+pub(super) fn time_out(
+    tx: &mut Transaction<'_>,
+    scheduled_event_id: i64,
+    kind: TimeoutType,
+    failure: Failure,
+) -> bool {
     let Err(retry_state) = super::retry(tx, scheduled_event_id, Some(&failure)) else {
         return false;
     };

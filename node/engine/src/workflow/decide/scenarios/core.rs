@@ -388,30 +388,6 @@ fn a_query_waits_for_a_first_task_that_is_due_before_its_deadline() {
 }
 
 #[test]
-fn a_new_leader_offers_the_task_again_and_rejects_the_old_token() {
-    check(
-        "
-        start  order
-        take   order
-        signal order paid
-        new-leader
-        finish order complete=stale
-        take   order
-        finish order complete=ok
-        ",
-        expect![[r#"
-            ! NotFound: Workflow task not found.
-            1 WorkflowExecutionStarted
-            2 WorkflowTaskScheduled on q
-            3 WorkflowExecutionSignaled paid
-            4 WorkflowTaskStarted
-            5 WorkflowTaskCompleted
-            6 WorkflowExecutionCompleted
-        "#]],
-    );
-}
-
-#[test]
 fn terminate_flushes_buffered_signals() {
     check(
         "

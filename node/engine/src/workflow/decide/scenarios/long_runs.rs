@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     base::limits::Limits,
     testing::Scenario,
-    workflow::{reply::Reply, request::Request, started_task::StartedTask},
+    workflow::{leader_state::StartedTask, reply::Reply, request::Request},
 };
 
 /// A run whose second workflow task has just started, with a timeout of ten seconds.

@@ -220,6 +220,7 @@ fn new_leader_dispatches_nothing_either() {
         start  order
         take   order
         pause-workflow   order
+        return order
         new-leader
         wait   1m
         take   order

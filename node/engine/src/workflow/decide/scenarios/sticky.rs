@@ -209,6 +209,28 @@ fn repeated_completion_returns_the_eager_activities_that_may_run_twice() {
 }
 
 #[test]
+fn repeated_completion_uses_up_an_eager_attempt_that_counts_towards_a_maximum() {
+    check(
+        "
+        start order
+        take order
+        finish order activity=a,eager,max:2
+        finish order activity=a,eager,max:2
+        wait 1s
+        ",
+        expect![[r#"
+            ! NotFound: Workflow task not found.
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 ActivityTaskScheduled a
+            pending: activity 5 attempt 2 on q
+        "#]],
+    );
+}
+
+#[test]
 fn eager_task_that_was_sent_again_is_not_returned() {
     check(
         "

@@ -683,7 +683,6 @@ fn update_survives_a_leader_change_after_any_write() {
     check(
         "
         start  order
-        take   order
         send-update order change
         signal order paid
         new-leader
@@ -691,7 +690,7 @@ fn update_survives_a_leader_change_after_any_write() {
         finish order accept=change respond=change
         ",
         expect![[r#"
-            query order change (send-update 3): ! Unavailable("the leader of this workflow's shard is changing, please retry")
+            query order change (send-update 2): ! Unavailable("the leader of this workflow's shard is changing, please retry")
             order: task delivers change
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q

@@ -19,7 +19,10 @@ use super::{admit, body_of, finish_transaction, id_of, is_known, stage_of, wait}
 use crate::{
     base::context::DecisionContext,
     workflow::{
-        decide::start::{self, StartDecided},
+        decide::{
+            start::{self, StartDecided},
+            workflow_task,
+        },
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
         transaction::{NewRun, Transaction},
     },
@@ -68,6 +71,7 @@ pub fn with_start<'a>(
                     Some(Box::new(started)),
                 );
                 finish_transaction(&mut current);
+                workflow_task::record_start_if_needed(&mut current);
                 return Ok(WithStart::Existing(Box::new(current)));
             }
             Some(current)

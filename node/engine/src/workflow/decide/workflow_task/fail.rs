@@ -15,10 +15,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::{
-    base::{
-        reject::Reject,
-        token::{TaskToken, TokenTask},
-    },
+    base::token::TaskToken,
     workflow::{execution::Problems, record::InternalRecord},
 };
 
@@ -26,26 +23,16 @@ use crate::workflow::{
     SERVER_IDENTITY,
     decide::{Decided, cause_name, query, update_delivery},
     failures::{TIMEOUT, error_text, error_type},
-    pending::speculative_deadline,
+    pending::{speculative_deadline, started_deadline},
     reply::Reply,
     request::TaskEnd,
     transaction::Transaction,
 };
 
-/// Checks that the token belongs to the currently started task.
-pub fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
-    if !matches!(token.task, TokenTask::Workflow { .. }) {
-        return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
-    }
-    let holds = tx.leader_state.started.as_ref().is_some_and(|started| started.has_token(token));
-    if holds { Ok(()) } else { Err(Reject::workflow_task_not_found()) }
-}
-
-/// Undoes the start of a task that never reached a worker. It is pending again, as after a leader
-/// change.
+/// Undoes the start of a task that never reached a worker. It is pending again.
 pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
-    let is_sent_again = tx.leader_state.started.as_ref().is_some_and(|task| task.is_sent_again);
-    if check_token(tx, token).is_ok() && !is_sent_again {
+    let started = tx.leader_state.started.as_ref();
+    if started.is_some_and(|task| task.has_token(token) && !task.is_sent_again) {
         tx.leader_state.started = None;
         query::release(tx);
         update_delivery::release(tx);
@@ -250,7 +237,7 @@ pub fn no_poller(tx: &mut Transaction<'_>, scheduled_event_id: i64) -> Decided {
 pub fn wake(tx: &mut Transaction<'_>) -> bool {
     let now = tx.now();
     if let Some(started) = &tx.leader_state.started {
-        if started.deadline > now {
+        if started_deadline(started, now) > now {
             return false;
         }
         end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);

@@ -1,8 +1,8 @@
 //! Speculative workflow tasks (Temporal's [speculative-workflow-task.md]).
 //!
 //! A rejected update must leave no trace, so the task that delivers updates to an idle workflow is
-//! only in the leader's memory. It has the event ids of a normal task, and becomes one as soon as
-//! any event is written, including its own results. If the worker only rejects updates, the task is
+//! not in the history. It has the event ids of a normal task, and becomes one as soon as any event
+//! is written, including its own results. If the worker only rejects updates, the task is
 //! discarded, and the response has the event id to which the worker must roll back.
 //!
 //! [speculative-workflow-task.md]: https://github.com/temporalio/temporal/blob/v1.32.0/docs/architecture/speculative-workflow-task.md

@@ -1,4 +1,4 @@
-//! The start of a workflow task. Normally nothing is written: only the leader's state records it.
+//! The start of a workflow task. It changes the leader's state, and normally writes nothing.
 
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
@@ -8,9 +8,9 @@ use everlog_proto::api::{
     workflowservice::v1::PollWorkflowTaskQueueResponse,
 };
 use everlog_state::{
-    base::token::{TaskToken, TokenTask},
+    lease::Lease,
     workflow::{
-        execution::{Execution, WorkflowTask},
+        execution::{Execution, SentWith, WorkflowTask},
         record::InternalRecord,
     },
 };
@@ -84,8 +84,10 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartWorkflowTask) -> Deci
         build_id: &request.build_id,
         version: request.routing.version.as_ref(),
         routing: Some(&request.routing),
+        sent_with: SentWith::Poll,
+        lease: request.lease,
     };
-    record_started(tx, worker, sticky, false);
+    mark_started(tx, worker, sticky, false);
     Ok(Some(Reply::WorkflowTask(started_reply(tx))))
 }
 
@@ -96,10 +98,13 @@ pub fn start_inline(
     build_id: &str,
     version: Option<&WorkerVersion>,
     after_heartbeat: bool,
+    sent_with: SentWith,
+    lease: Option<Lease>,
 ) -> Box<WorkflowTaskReply> {
+    let request_id = INLINE_REQUEST_ID;
     let worker =
-        Worker { identity, request_id: INLINE_REQUEST_ID, build_id, version, routing: None };
-    record_started(tx, worker, true, after_heartbeat);
+        Worker { identity, request_id, build_id, version, routing: None, sent_with, lease };
+    mark_started(tx, worker, true, after_heartbeat);
     started_reply(tx)
 }
 
@@ -109,8 +114,16 @@ pub fn start_eagerly(
     identity: &str,
     request_id: &str,
 ) -> Box<WorkflowTaskReply> {
-    let worker = Worker { identity, request_id, build_id: "", version: None, routing: None };
-    record_started(tx, worker, false, false);
+    let worker = Worker {
+        identity,
+        request_id,
+        build_id: "",
+        version: None,
+        routing: None,
+        sent_with: SentWith::EagerStart,
+        lease: None,
+    };
+    mark_started(tx, worker, false, false);
     if let Some(started) = &mut tx.leader_state.started {
         // Nothing of this run is persisted yet.
         started.history_bytes = 0;
@@ -125,15 +138,12 @@ struct Worker<'a> {
     version: Option<&'a WorkerVersion>,
     /// The task queue's routing, or `None` for an inline or eager start.
     routing: Option<&'a TaskRouting>,
+    sent_with: SentWith,
+    lease: Option<Lease>,
 }
 
-/// Records the task as started, with the values sent to the worker.
-fn record_started(
-    tx: &mut Transaction<'_>,
-    worker: Worker<'_>,
-    sticky: bool,
-    after_heartbeat: bool,
-) {
+/// Marks the task as started, with the values sent to the worker.
+fn mark_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, after_heartbeat: bool) {
     debug_assert!(tx.workflow_task().is_some(), "only a pending task starts");
     let Some(&WorkflowTask { scheduled_event_id, attempt, written, .. }) = tx.workflow_task()
     else {
@@ -162,6 +172,7 @@ fn record_started(
         _ => None,
     };
 
+    query::attach(tx);
     let timeout = super::start_to_close_timeout(tx, attempt);
     tx.leader_state.started = Some(StartedTask {
         scheduled_event_id: if written { scheduled_event_id } else { tx.execution.next_event_id },
@@ -182,14 +193,18 @@ fn record_started(
         history_bytes: tx.execution.history_bytes,
         suggest_continue_as_new: !reasons.is_empty(),
         suggest_reasons: reasons,
+        history_hash: tx.execution.history_hash,
         nonce: tx.ctx.rng(),
+        sent_with: worker.sent_with,
         is_sent_again: false,
         timeout,
         deadline: tx.now() + timeout,
         fetched_event_id: 0,
         sticky,
-        queries: query::attach(tx),
         updates: update_delivery::attach(tx, after_heartbeat),
+        // The growing timeout of a task that keeps failing is its backoff, which also has to hold
+        // if the workflow's code kills each worker.
+        lease: worker.lease.filter(|_| attempt <= limits.workflow_task_attempts_before_backoff),
     });
 }
 
@@ -201,19 +216,9 @@ pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
     let scheduled_time = tx.workflow_task().map(|task| task.scheduled_time).unwrap_or_default();
 
     let key = execution.key().clone();
-    let token = TaskToken {
-        run: key.clone(),
-        task: TokenTask::Workflow {
-            scheduled_event_id: started.scheduled_event_id,
-            started_event_id: started.started_event_id,
-            attempt: started.attempt,
-            nonce: started.nonce,
-        },
-    };
-
     let from = if started.sticky { execution.tasks.last_completed_started_event_id + 1 } else { 1 };
     let response = PollWorkflowTaskQueueResponse {
-        task_token: token.encode(),
+        task_token: started.token(key.clone()).encode(),
         workflow_execution: Some(WorkflowExecution {
             workflow_id: execution.workflow_id().to_owned(),
             run_id: execution.run_id().to_owned(),

@@ -218,8 +218,8 @@ fn an_activity_has_its_workflows_priority_where_it_has_none() {
 }
 
 #[test]
-fn only_a_single_attempt_must_be_durable_before_dispatch() {
-    for (maximum_attempts, durable) in [(0, false), (1, true), (2, false)] {
+fn limited_attempts_must_be_durable_before_dispatch() {
+    for (maximum_attempts, durable) in [(0, false), (1, true), (2, true)] {
         let policy = RetryPolicy { maximum_attempts, ..Default::default() };
         let scenario = Scenario::scheduled(ScheduleActivityTaskCommandAttributes {
             retry_policy: Some(policy),

@@ -1,15 +1,23 @@
-//! The started workflow task of a run, which is part of the leader's state and of the replies to
-//! reads.
+//! The started workflow task of a run. Its leader has it in memory, its token has a copy, and the
+//! mutable state gets one unless the task ends first.
 
 use std::time::Duration;
 
-use everlog_state::base::token::{TaskToken, TokenTask};
 use everlog_types::{
+    key::RunKey,
     mutant::{self, Mutant},
     time::Time,
 };
+use serde::{Deserialize, Serialize};
 
-use crate::deployment::{WorkerVersion, directory::Target};
+use crate::{
+    base::{
+        codec,
+        token::{TaskToken, TokenTask},
+    },
+    deployment::{Target, WorkerVersion},
+    lease::Lease,
+};
 
 /// Well below the events and the bytes of a page that a worker fetches.
 const PAGE_EVENTS: i64 = 100;
@@ -20,7 +28,7 @@ const REPLAY_BYTES: i64 = 32 << 20;
 
 /// A started workflow task. Its Started event is written together with the event that ends the
 /// task.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StartedTask {
     pub scheduled_event_id: i64,
     pub started_event_id: i64,
@@ -41,10 +49,13 @@ pub struct StartedTask {
     pub history_bytes: i64,
     pub suggest_continue_as_new: bool,
     pub suggest_reasons: Vec<i32>,
+    /// The hash of the stored events that precede the task's own.
+    pub history_hash: u64,
     /// Distinguishes this start from all others, including those by other leaders.
     pub nonce: u64,
-    /// It was sent with the replies to several attempts of an eager start. That one of them is lost
-    /// does not show that no worker has it.
+    pub sent_with: SentWith,
+    /// It was sent with the replies to several attempts of a call. That one of them is lost does
+    /// not show that no worker has it.
     pub is_sent_again: bool,
     /// The start-to-close timeout, and its deadline, which moves while the worker fetches history.
     pub timeout: Duration,
@@ -53,13 +64,47 @@ pub struct StartedTask {
     pub fetched_event_id: i64,
     /// The task came through the sticky queue, so the worker was sent only the newer events.
     pub sticky: bool,
-    /// The ids of the attached queries.
-    pub queries: Vec<u64>,
     /// The ids of the attached updates.
     pub updates: Vec<String>,
+    pub lease: Option<Lease>,
+}
+
+/// The call whose response brings a workflow task to its worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SentWith {
+    #[default]
+    Poll,
+    EagerStart,
+    /// The completion of the previous task, which had this nonce and may have been discarded.
+    Completion {
+        nonce: u64,
+        is_discarded: bool,
+    },
 }
 
 impl StartedTask {
+    pub fn token(&self, run: RunKey) -> TaskToken {
+        let mut start = Vec::with_capacity(codec::size(self));
+        codec::append(&mut start, self);
+
+        let is_polled = self.sent_with == SentWith::Poll;
+        let task = TokenTask::Workflow {
+            scheduled_event_id: self.scheduled_event_id,
+            started_event_id: self.started_event_id,
+            attempt: self.attempt,
+            nonce: self.nonce,
+            request_id: if is_polled { self.request_id.clone() } else { String::new() },
+            start: start.into(),
+        };
+        TaskToken { run, task }
+    }
+
+    /// The task as it was when the token was issued, if the token has it.
+    pub fn of_token(token: &TaskToken) -> Option<StartedTask> {
+        let TokenTask::Workflow { start, .. } = &token.task else { return None };
+        codec::decode_body(start).ok()
+    }
+
     /// Restarts the timeout because a page of the history is fetched. Each page does so only once.
     ///
     /// The SDKs that are built on Temporal's Core fetch all pages before they replay the first, so
@@ -89,7 +134,7 @@ impl StartedTask {
 
     /// Whether the token was issued for this start of the task.
     pub fn has_token(&self, token: &TaskToken) -> bool {
-        let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } =
+        let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce, .. } =
             token.task
         else {
             return false;
