@@ -2,9 +2,11 @@
 //!
 //! Three nodes and two workers, each a process of this binary, run up to a hundred subscriptions
 //! that are charged every second. Meanwhile nodes and workers are killed with SIGKILL and
-//! restarted. At the end every charge is accounted for: the expected charges follow from the
-//! histories, the actual ones are in a bank's ledger, and all nodes must hold the same state. If
-//! anything is missing, duplicated or different, the command reports it and exits with an error.
+//! restarted. One worker dies in a long activity, and the demo measures how soon another has it.
+//!
+//! At the end every charge is accounted for: the expected charges follow from the histories, the
+//! actual ones are in a bank's ledger, and all nodes must hold the same state. If anything is
+//! missing, duplicated or different, the command reports it and exits with an error.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,7 @@ mod history;
 mod leaders;
 mod ledger;
 mod screen;
+mod slow_charge;
 mod subscription;
 mod timeout;
 pub(super) mod worker;
@@ -35,6 +38,7 @@ use check::{Evidence, Verdict};
 use customers::{Customers, Observations, Parameters};
 use leaders::{Record, Watch};
 use screen::{Progress, Screen, grouped, seconds};
+use slow_charge::SlowCharge;
 use timeout::{TimedOut, is_timeout};
 use worker::{QUEUE, WorkerProcess};
 
@@ -213,7 +217,8 @@ async fn run_scenario(
             capacity::subscriptions(rate, PERIOD)
         }
     };
-    let parameters = Parameters { count, trial: TRIAL, period: PERIOD, seed };
+    let has_slow_charge = options.kills > 0 && time >= slow_charge::RUN_MIN;
+    let parameters = Parameters { count, trial: TRIAL, period: PERIOD, has_slow_charge, seed };
     introduce(screen, options, parameters);
 
     let observations = Observations::default();
@@ -224,8 +229,10 @@ async fn run_scenario(
     let scenario = async {
         let started = Instant::now();
         customers.subscribed().await;
+        let slow = has_slow_charge.then(|| SlowCharge::new(dir));
         let killed =
-            chaos::run(nodes, &mut workers, &watch, screen, options.kills, time, seed).await?;
+            chaos::run(nodes, &mut workers, &watch, screen, options.kills, time, seed, slow)
+                .await?;
         while started.elapsed() < time && !customers.any_ended() {
             workers.iter_mut().try_for_each(WorkerProcess::ensure_alive)?;
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -261,7 +268,7 @@ async fn run_scenario(
 }
 
 fn introduce(screen: &Screen, options: &Options, parameters: Parameters) {
-    let Parameters { count, trial, period, seed } = parameters;
+    let Parameters { count, trial, period, has_slow_charge, seed } = parameters;
     screen.line(&format!(
         "{count} subscriptions get a trial of {}, then a charge every {}, and are cancelled after {} s.",
         seconds(trial),
@@ -272,6 +279,16 @@ fn introduce(screen: &Screen, options: &Options, parameters: Parameters) {
         "Nodes and workers are killed, {} of each. To reproduce: --workflows {count} --seed {seed}",
         options.kills
     ));
+    if has_slow_charge {
+        screen.line(
+            "The bank would take half an hour to confirm one slow charge, but answers a repeat at once.",
+        );
+    } else if options.kills > 0 {
+        screen.line(&format!(
+            "With --seconds {} or more, a worker is also killed in a long activity.",
+            slow_charge::RUN_MIN.as_secs()
+        ));
+    }
 }
 
 /// Starts the workers once the cluster is ready.
@@ -365,6 +382,12 @@ fn report(screen: &Screen, as_json: bool, outcome: &Outcome, verdict: &Verdict) 
         "killed with SIGKILL",
         &format!("nodes: {}, workers: {}", killed.nodes, killed.workers),
     );
+    if let Some(resumed_after) = killed.resumed_after {
+        screen.statistic(
+            "slow charge, with a timeout of 1 h",
+            &format!("retried {} after its worker was killed", seconds(resumed_after)),
+        );
+    }
     screen.statistic(
         "leader changes",
         &format!(
@@ -391,6 +414,7 @@ fn report(screen: &Screen, as_json: bool, outcome: &Outcome, verdict: &Verdict) 
             "queries": verdict.queries, "killed": killed, "leader_changes": leaders.changes,
             "seconds_without_leader": leaders.without.as_secs_f64(),
             "seconds_without_leader_max": leaders.longest.as_secs_f64(),
+            "seconds_until_slow_charge_retried": killed.resumed_after.map(|after| after.as_secs_f64()),
         });
         outln!("{outcome:#}");
     }

@@ -4,6 +4,9 @@
 //! restarted. The next round waits until the cluster is healthy, because three nodes tolerate
 //! the loss of only one. The seed selects the shard and the worker; the node depends on the
 //! leadership at that moment.
+//!
+//! If there is a slow charge, the first round kills the worker that runs it, and lasts until
+//! another worker has it.
 
 use std::time::Duration;
 
@@ -13,7 +16,8 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::leaders::Watch;
-use super::screen::Screen;
+use super::screen::{Screen, seconds};
+use super::slow_charge::SlowCharge;
 use super::timeout::TimedOut;
 use super::worker::WorkerProcess;
 use crate::local::cluster::Node;
@@ -23,15 +27,20 @@ pub(super) const NODE_DOWNTIME: Duration = Duration::from_secs(3);
 /// Consecutive delays within that time: until the worker is killed, and until it restarts.
 const WORKER_DIES_AFTER: Duration = Duration::from_millis(700);
 const WORKER_RETURNS_AFTER: Duration = Duration::from_millis(800);
+/// The start of the round with the slow charge, which must not complete first, however long the run.
+const SLOW_ROUND_AFTER: Duration = Duration::from_secs(3);
 /// Timeout for the cluster to become healthy after a node restarts.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The number of kills.
+/// The number of kills, and the delay that they caused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Killed {
     pub(super) nodes: u32,
     pub(super) workers: u32,
+    /// The time from the kill of the slow charge's worker until another worker had the charge.
+    #[serde(skip)]
+    pub(super) resumed_after: Option<Duration>,
 }
 
 /// One round of kills.
@@ -52,11 +61,22 @@ pub(super) async fn run(
     rounds: u32,
     time: Duration,
     seed: u64,
+    mut slow_charge: Option<SlowCharge>,
 ) -> anyhow::Result<Killed> {
     let started = Instant::now();
     let shards = watch.shards();
     let mut killed = Killed::default();
-    for round in plan(seed, rounds, time, shards.len(), workers.len()) {
+    for mut round in plan(seed, rounds, time, shards.len(), workers.len()) {
+        let mut slow = slow_charge.take();
+        if let Some(slow) = &mut slow {
+            round.after = SLOW_ROUND_AFTER;
+            round.worker = slow.wait_for_attempt(1, workers).await?;
+            screen.note(&format!(
+                "{} runs the slow charge of {}: a timeout of 1 h, and no heartbeats",
+                workers[round.worker].name, slow.workflow
+            ));
+        }
+
         tokio::time::sleep_until(started + round.after).await;
         let leader = wait_healthy(nodes, workers, watch, shards[round.shard]).await?;
         let node = &nodes[usize::try_from(leader)? - 1];
@@ -71,10 +91,15 @@ pub(super) async fn run(
         ));
 
         tokio::time::sleep(WORKER_DIES_AFTER).await;
+        if let Some(slow) = &mut slow {
+            slow.ensure_not_retried()?;
+        }
         let worker = &mut workers[round.worker];
         worker.process.kill()?;
+        let killed_at = Instant::now();
         killed.workers += 1;
-        screen.note(&format!("kill -9 {}: {}", worker.process.pid(), worker.name));
+        let activity = if slow.is_some() { ", in the middle of the slow charge" } else { "" };
+        screen.note(&format!("kill -9 {}: {}{activity}", worker.process.pid(), worker.name));
 
         tokio::time::sleep(WORKER_RETURNS_AFTER).await;
         worker.restart()?;
@@ -82,6 +107,18 @@ pub(super) async fn run(
 
         let pid = wait_restarted(node, pid).await;
         screen.note(&format!("node {leader} restarted as process {pid}"));
+
+        if let Some(slow) = &mut slow {
+            let index = slow.wait_for_attempt(2, workers).await?;
+            let resumed_after = killed_at.elapsed();
+            killed.resumed_after = Some(resumed_after);
+            screen.note(&format!(
+                "{}, process {}, has the slow charge, {} after the kill",
+                workers[index].name,
+                workers[index].process.pid(),
+                seconds(resumed_after)
+            ));
+        }
     }
 
     if let Some(shard) = shards.first() {

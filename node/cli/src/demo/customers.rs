@@ -20,6 +20,8 @@ use super::history;
 use super::subscription::{Change, Subscription, Summary, WORKFLOW, subscription};
 use super::timeout::TimedOut;
 
+/// The number of the customer whose first charge may be a slow one.
+pub(super) const SLOW_CUSTOMER: usize = 1;
 const FIRST_CENTS: u64 = 900;
 /// Increment of each amount change, so that no two amounts of a subscription are equal.
 const STEP_CENTS: u64 = 10;
@@ -31,7 +33,7 @@ const CANCEL_SPREAD: Duration = Duration::from_secs(1);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a subscription to complete after its cancellation.
 const END_TIMEOUT: Duration = Duration::from_secs(90);
-/// The workflow task timeout. Short, because workers are killed.
+/// The workflow task timeout. Shorter than a lease, so that a kill delays few charges.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between monitoring queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(250);
@@ -90,6 +92,7 @@ pub(super) struct Parameters {
     pub(super) count: usize,
     pub(super) trial: Duration,
     pub(super) period: Duration,
+    pub(super) has_slow_charge: bool,
     pub(super) seed: u64,
 }
 
@@ -114,6 +117,7 @@ async fn customer(
         cents: FIRST_CENTS,
         trial: parameters.trial,
         period: parameters.period,
+        starts_slowly: parameters.has_slow_charge && number == SLOW_CUSTOMER,
         so_far: Summary::default(),
     };
 
@@ -266,6 +270,6 @@ async fn query(client: &Client, parameters: Parameters, observations: &Observati
     }
 }
 
-fn id(number: usize) -> String {
+pub(super) fn id(number: usize) -> String {
     format!("sub-{number:03}")
 }

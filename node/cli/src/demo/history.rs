@@ -9,7 +9,7 @@ use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::check::{Event, Run};
-use super::subscription::{CHARGE, Change, subscription};
+use super::subscription::{CHARGES, Change, subscription};
 
 /// A subscription has a handful of runs; more than this means an endless chain.
 const RUNS_MAX: usize = 10_000;
@@ -58,7 +58,8 @@ fn run(run_id: String, events: &[HistoryEvent]) -> Run {
             Some(Attributes::TimerFiredEventAttributes(_)) => relevant.push(Event::Due),
             Some(Attributes::ActivityTaskScheduledEventAttributes(activity)) => {
                 let name = activity.activity_type.as_ref().map_or("", |kind| kind.name.as_str());
-                let charge = if name == CHARGE { charge_of(activity.input.as_ref()) } else { None };
+                let charge =
+                    if CHARGES.contains(&name) { charge_of(activity.input.as_ref()) } else { None };
                 match charge {
                     Some(charge) => {
                         charges.insert(id, charge);

@@ -6,17 +6,19 @@
 
 use everlog_client::prelude::*;
 
-use super::ledger::{Charge, Ledger};
+use super::ledger::{Charge, Entry, Ledger, LedgerError};
 
 /// The workflow type name, for list filters.
 pub(super) const WORKFLOW: &str = "subscription";
-/// The activity type name.
-pub(super) const CHARGE: &str = "charge";
+/// The activity type names.
+pub(super) const CHARGES: [&str; 2] = ["charge", "slow_charge"];
 
 /// The workflow continues as new after this many charges, which keeps its history short.
 const CHARGES_PER_RUN: u32 = 8;
 /// The bank's response latency. A worker killed during it has charged without reporting the result.
 const BANK_LATENCY: Duration = Duration::from_millis(60);
+/// The latency of a slow charge. Its worker is always killed first.
+const SLOW_BANK_LATENCY: Duration = Duration::from_secs(30 * 60);
 
 /// The state of a subscription.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -24,6 +26,8 @@ pub(super) struct Subscription {
     pub(super) cents: u64,
     pub(super) trial: Duration,
     pub(super) period: Duration,
+    /// Whether the first charge is a slow one.
+    pub(super) starts_slowly: bool,
     pub(super) so_far: Summary,
 }
 
@@ -60,7 +64,11 @@ pub(super) async fn subscription(
             slept = &mut due => {
                 slept?;
                 let period = sub.so_far.charges + 1;
-                cx.call(charge, (period, sub.cents)).await?;
+                if sub.starts_slowly && period == 1 {
+                    cx.call(slow_charge, (period, sub.cents)).await?;
+                } else {
+                    cx.call(charge, (period, sub.cents)).await?;
+                }
                 sub.so_far.charges = period;
                 sub.so_far.cents += sub.cents;
                 if period.is_multiple_of(CHARGES_PER_RUN) {
@@ -73,11 +81,28 @@ pub(super) async fn subscription(
 }
 
 /// Charges a customer for a period. It may be attempted more than once; the bank deduplicates by
-/// idempotency key.
+/// idempotency key. It is quick, so its timeout can be shorter than a lease.
 #[activity(start_to_close = "3s", retry(initial = "100ms", backoff = 2.0, max_interval = "1s"))]
 pub(super) async fn charge(acx: &Acx, period: u32, cents: u64) -> Result<()> {
-    let key = Charge { workflow: acx.workflow_id().into(), run: acx.run_id().into(), period };
-    acx.dep::<Ledger>().charge(key, cents, acx.attempt()).await?;
+    call_bank(acx, period, cents).await?;
     tokio::time::sleep(BANK_LATENCY).await;
     Ok(())
+}
+
+/// A charge that the bank takes half an hour to confirm, although it recognizes a repeat at once.
+/// It sends no heartbeats, so only the lease shows that its worker has died.
+///
+/// With a maximum of attempts, each start is committed before its dispatch. So the kill of a node
+/// cannot cause the retry that the demo measures.
+#[activity(start_to_close = "1h", retry(initial = "100ms", max = 10))]
+pub(super) async fn slow_charge(acx: &Acx, period: u32, cents: u64) -> Result<()> {
+    if call_bank(acx, period, cents).await? == Entry::Charged {
+        tokio::time::sleep(SLOW_BANK_LATENCY).await;
+    }
+    Ok(())
+}
+
+async fn call_bank(acx: &Acx, period: u32, cents: u64) -> Result<Entry, LedgerError> {
+    let key = Charge { workflow: acx.workflow_id().into(), run: acx.run_id().into(), period };
+    acx.dep::<Ledger>().charge(key, cents, acx.attempt()).await
 }

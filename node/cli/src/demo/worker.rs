@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::capacity::{ping, probe};
 use super::ledger::{self, Ledger};
-use super::subscription::{charge, subscription};
+use super::subscription::{charge, slow_charge, subscription};
 use super::timeout::TimedOut;
 use crate::{runtime, start_log, stopped};
 
@@ -44,6 +44,7 @@ async fn work(options: Options) -> anyhow::Result<()> {
     let worker = Worker::new(&client, QUEUE)
         .workflow(subscription)
         .activity(charge)
+        .activity(slow_charge)
         .workflow(probe)
         .activity(ping)
         .dep(Ledger::open(&options.ledger)?)

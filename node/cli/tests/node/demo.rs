@@ -18,9 +18,28 @@ static SERIAL: Mutex<()> = Mutex::new(());
 
 #[test]
 fn a_small_demo_succeeds_with_consistent_results() {
+    let (outcome, log) = run_successful_demo("6");
+    assert!(outcome["seconds_until_slow_charge_retried"].is_null(), "{outcome}");
+    assert!(log.contains("With --seconds 20 or more"), "{log}");
+}
+
+/// Without a lease, the retry would come after an hour, and the demo would run out of time.
+#[test]
+#[ignore = "waits for a lease to lapse: run by `cargo x slow`"]
+fn a_long_activity_is_retried_when_its_worker_is_killed() {
+    let (outcome, log) = run_successful_demo("20");
+    assert!(outcome["seconds_until_slow_charge_retried"].is_f64(), "{outcome}");
+    assert!(outcome["repeats"].as_u64() >= Some(1), "the retry moved no money: {outcome}");
+    for line in ["in the middle of the slow charge", "has the slow charge"] {
+        assert!(log.contains(line), "{line}: {log}");
+    }
+}
+
+/// Runs a demo with one round of kills, and checks its results. Returns its JSON and its log.
+fn run_successful_demo(seconds: &str) -> (Value, String) {
     let _serial = SERIAL.lock();
     let dir = tempfile::tempdir().expect("a directory");
-    let arguments = ["--seconds", "6", "--kills", "1", "--seed", "7", "--json"];
+    let arguments = ["--seconds", seconds, "--kills", "1", "--seed", "7", "--json"];
     let mut demo = demo(dir.path(), &arguments);
     let mut log = String::new();
     let mut stderr = demo.stderr.take().expect("a pipe");
@@ -62,6 +81,7 @@ fn a_small_demo_succeeds_with_consistent_results() {
     }
     assert_eq!(log.contains("This build is unoptimized"), cfg!(debug_assertions), "{log}");
     assert_eq!(file_count(dir.path()), 0, "{log}");
+    (outcome, log)
 }
 
 #[test]
