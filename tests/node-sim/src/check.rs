@@ -357,6 +357,48 @@ pub(crate) async fn idle(operator: &Operator) -> Result<()> {
     bail!("an idle node is busy: {}", describe(most))
 }
 
+/// The number of tasks that each process has given up, by its machine and the time of its start.
+pub(crate) struct GivenUp(BTreeMap<(usize, Duration), u64>);
+
+impl GivenUp {
+    const METRIC: &str = "everlog_tasks_given_up_total";
+
+    pub(crate) fn measure(world: &World) -> Result<GivenUp> {
+        let mut counts = BTreeMap::new();
+        for machine in world.deployed() {
+            let Some((started, text)) = scrape(machine) else { continue };
+            let series = text.lines().filter(|line| line.starts_with(Self::METRIC));
+            let values: Vec<u64> =
+                series.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+            ensure!(!values.is_empty(), "a metric is missing: {} of {machine}", Self::METRIC);
+            counts.insert((machine.index, started), values.iter().sum::<u64>());
+        }
+        Ok(GivenUp(counts))
+    }
+
+    /// Invariant: unless a node crashes, no further task is given up.
+    pub(crate) fn check(&self, world: &World) -> Result<()> {
+        for (process, count) in GivenUp::measure(world)?.0 {
+            let before = self.0.get(&process).copied().unwrap_or_default();
+            ensure!(
+                count == before,
+                "tasks are given up without a crash: {} by {}",
+                count - before,
+                world.machines[process.0]
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The time at which a machine's process has started, and its metrics.
+fn scrape(machine: &Machine) -> Option<(Duration, String)> {
+    let state = machine.state();
+    let process = state.process.as_ref()?;
+    let (metrics, _clock) = (process.metrics.as_ref()?, process.runtime.as_ref()?.enter());
+    Some((process.started, metrics.text()))
+}
+
 /// The number of tasks of the busiest idle node.
 pub(crate) struct Resources {
     tasks: usize,

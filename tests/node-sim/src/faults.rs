@@ -3,6 +3,7 @@
 
 mod dispatch;
 mod leadership;
+mod leases;
 mod rot;
 mod slow;
 
@@ -16,8 +17,9 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use tokio::time::sleep;
 
 pub(crate) use self::{
-    dispatch::{backlog, large_tasks},
+    dispatch::{backlog, large_tasks, long_partition, silent_node},
     leadership::{busy_node, stale_leader},
+    leases::{dead_worker, paused_worker, rolling_restart},
     slow::slow_node,
 };
 use crate::{
@@ -25,7 +27,7 @@ use crate::{
     operator::Operator,
     plan::{Action, Step},
     trace,
-    workload::Workload,
+    workload::{Workload, long::LongWork},
     world::{
         TICK, World,
         machine::{Down, Machine, State},
@@ -35,8 +37,15 @@ use crate::{
 
 /// The time that it takes to exchange a directory.
 const EXCHANGE: Duration = Duration::from_millis(300);
+/// The documented time within which the tasks of a dead worker are retried. So a live worker that has
+/// kept its tasks for as long is not taken for dead.
+const LAPSE_WITHIN: Duration = Duration::from_secs(15);
 
-pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
+pub(crate) async fn execute(
+    operator: &Operator,
+    work: Option<&LongWork>,
+    step: &Step,
+) -> Result<()> {
     sleep(step.at).await;
     trace::note(step);
     let (world, random) = (&operator.world, &mut StdRng::seed_from_u64(step.seed));
@@ -64,6 +73,12 @@ pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
                 machine.step_clock(-millis * 1_000_000);
             };
             tokio::join!(restart_all(world, step.lasts, random), wrong_clock);
+            return Ok(());
+        }
+        Action::WorkerCrash => {
+            if let Some(work) = work {
+                work.holder.die(random.random());
+            }
             return Ok(());
         }
         Action::SwappedAddresses => {

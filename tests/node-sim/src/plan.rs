@@ -57,6 +57,9 @@ pub(crate) struct Plan {
     /// [journal](crate::workload::journal) grows.
     #[serde(default, rename = "aging_ms", with = "file::millis")]
     pub(crate) aging: Duration,
+    /// Whether the [work with long timeouts](crate::workload::long) runs during the faults.
+    #[serde(default)]
+    pub(crate) has_long_timeouts: bool,
 }
 
 /// One fault, or one command of the operator.
@@ -129,6 +132,8 @@ pub(crate) enum Action {
     RolledBackCluster,
     /// The machine never returns.
     LostMachine,
+    /// If the plan has long timeouts, one of the two workers of that work is killed or frozen.
+    WorkerCrash,
     Join,
     Drain,
     Remove,
@@ -164,6 +169,16 @@ pub(crate) enum Action {
     StaleLeader,
     /// After all checks, the threads that serve callers compute for seconds, on one node or on all.
     BusyNode,
+    /// After all checks, a node on which polls wait sends and receives nothing, not even a reset.
+    SilentNode,
+    /// After all checks, a node is cut off for over a minute while workers take a backlog.
+    LongPartition,
+    /// After all checks, a worker that holds tasks is killed or frozen.
+    DeadWorker,
+    /// After all checks, a worker that holds tasks reconnects, and then pauses.
+    PausedWorker,
+    /// After all checks, the nodes restart one by one while workers hold tasks.
+    RollingRestart,
 }
 
 impl Action {
@@ -213,11 +228,18 @@ impl Action {
         ]
     };
 
+    /// The final steps that check the work with long timeouts under one kind of fault.
+    const OF_LONG_WORK: &[Action] = {
+        use Action::*;
+        &[SilentNode, LongPartition, DeadWorker, PausedWorker, RollingRestart]
+    };
+
     fn affects_one_machine(self) -> bool {
         use Action::*;
         matches!(
             self,
             LostMachine
+                | WorkerCrash
                 | Join
                 | Drain
                 | Remove
@@ -238,7 +260,7 @@ impl Action {
                 | LargeTasks
                 | StaleLeader
                 | BusyNode
-        )
+        ) || Action::OF_LONG_WORK.contains(&self)
     }
 
     /// The error of the clocks in milliseconds, if this is a fault of clocks.
@@ -268,7 +290,7 @@ impl Action {
                 | LargeTasks
                 | StaleLeader
                 | BusyNode
-        )
+        ) || Action::OF_LONG_WORK.contains(&self)
     }
 }
 
@@ -305,7 +327,17 @@ impl Plan {
             steps: schedule(random, nodes),
             has_scheduled_backups: random.random_ratio(1, 6),
             aging: if random.random_ratio(1, 6) { AGING } else { Duration::ZERO },
+            has_long_timeouts: random.random(),
         };
+
+        // These are drawn last and appended, so that a seed keeps its other steps and their numbers.
+        let has_disaster = plan.step(Action::Restore).or(plan.step(Action::Recover)).is_some();
+        let crash = (plan.has_long_timeouts && random.random()).then_some(Action::WorkerCrash);
+        let last = (!has_disaster && random.random()).then(|| one_of(random, Action::OF_LONG_WORK));
+        for action in crash.into_iter().chain(last) {
+            let number = plan.steps.len();
+            plan.steps.push(Step { number, ..step(random, action, nodes, 0) });
+        }
 
         let is_batches = |feature: &&&dyn Feature| feature.name() == "batches";
         if plan.step(Action::LeaderChurn).is_some() && !plan.mix.iter().any(|it| is_batches(&it)) {
@@ -441,12 +473,13 @@ impl fmt::Display for Plan {
         write!(
             f,
             "seed {}: {} nodes, {shards} shards, {replicas} replicas, a snapshot every {snapshot_entries} entries, \
-             {}encrypted, {}{}mix {mix:?}",
+             {}encrypted, {}{}{}mix {mix:?}",
             self.seed,
             self.nodes,
             if self.is_encrypted { "" } else { "not " },
             if self.has_scheduled_backups { "scheduled backups, " } else { "" },
             if self.aging.is_zero() { "" } else { "aged, " },
+            if self.has_long_timeouts { "long timeouts, " } else { "" },
         )?;
         self.steps.iter().try_for_each(|step| write!(f, "\n{step}"))
     }

@@ -1,7 +1,7 @@
 //! One seed, from the start of the cluster to the last check.
 
 use std::{
-    panic,
+    env, panic,
     path::Path,
     sync::Arc,
     thread,
@@ -21,7 +21,7 @@ use crate::{
     operator::Operator,
     plan::{Action, Plan},
     trace,
-    workload::{Workload, events::Consumer, journal::Journal},
+    workload::{Workload, events::Consumer, journal::Journal, long::LongWork},
     world::{TICK, World, machine},
 };
 
@@ -55,13 +55,15 @@ pub(crate) fn plan(mut plan: Plan, options: &Options) -> Result<bool> {
         .as_deref()
         .or(temporary.as_ref().map(|dir| dir.path()))
         .context("no directory")?;
+    // Replicated rows name the targets of backups, so the trace would have the directory's random name.
+    env::set_current_dir(dir)?;
     // Hash maps, `select!`, openraft and hyper do not use our seams, so the C library's randomness
     // and clock are replaced too. It takes a new thread, since this one has drawn its random keys.
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(plan.seed));
     thread::scope(|scope| {
         let scheduler = thread::Builder::new()
             .stack_size(STACK_BYTES)
-            .spawn_scoped(scope, || simulate(plan, dir))?;
+            .spawn_scoped(scope, || simulate(plan, Path::new(".")))?;
         // Usually the hook has already recorded the panic's message.
         scheduler.join().unwrap_or_else(|_| {
             trace::violate("a panic: the scheduler has stopped");
@@ -132,9 +134,12 @@ async fn direct(operator: &Operator) -> Result<()> {
     let consumer = Consumer::start(operator).await?;
     let baseline = check::Resources::measure(world);
     let mut journal = Journal::start(operator).await?;
+    let long_work =
+        if plan.has_long_timeouts { Some(LongWork::start(operator).await?) } else { None };
     let mut workload = Workload::start(operator, &plan.mix).await?;
     let steps = plan.steps.iter().filter(|step| !step.action.is_final());
-    let faults = try_join_all(steps.map(|step| faults::execute(operator, step)));
+    let faults =
+        try_join_all(steps.map(|step| faults::execute(operator, long_work.as_ref(), step)));
     tokio::select! {
         outcome = faults => drop(outcome?),
         error = workload.failure(operator) => return Err(error),
@@ -146,6 +151,7 @@ async fn direct(operator: &Operator) -> Result<()> {
     if plan.step(Action::Restore).is_some()
         && let Some(backup) = operator.last_backup()
     {
+        drop(long_work);
         workload.abort().await;
         journal.stop(operator).await?;
         operator.restore(&backup).await?;
@@ -164,8 +170,10 @@ async fn direct(operator: &Operator) -> Result<()> {
         if !operator.has_accepted_loss() {
             journal.close().await?;
             journal.check(operator, trace::now()).await?;
-            workload.conclude(operator).await?;
+            let concluded = long_work.map(|work| work.conclude_after_faults(operator));
+            tokio::try_join!(workload.conclude(operator), try_join_all(concluded))?;
         } else {
+            drop(long_work);
             workload.abort().await;
         }
     }
@@ -200,6 +208,21 @@ async fn direct(operator: &Operator) -> Result<()> {
     }
     if let Some(step) = plan.step(Action::BusyNode) {
         faults::busy_node(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::SilentNode) {
+        faults::silent_node(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::LongPartition) {
+        faults::long_partition(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::DeadWorker) {
+        faults::dead_worker(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::PausedWorker) {
+        faults::paused_worker(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::RollingRestart) {
+        faults::rolling_restart(operator, step).await?;
     }
     if plan.has_scheduled_backups {
         operator.await_scheduled_backups().await?;

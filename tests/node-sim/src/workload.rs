@@ -4,13 +4,14 @@
 pub(crate) mod events;
 pub(crate) mod journal;
 mod ledger;
+pub(crate) mod long;
 mod pairs;
 mod timers;
 
 use std::{future::pending, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use everlog_client::{Client, Worker};
+use everlog_client::{Client, Worker, client::Connect};
 use everlog_cluster_tests::{
     api::{self, Answer, Api, NAMESPACE},
     mix::{self, Mix, feature::Feature},
@@ -29,7 +30,11 @@ use tokio::{
 };
 
 use self::{ledger::History, pairs::Pairs};
-use crate::{operator::Operator, trace, world::network::Port};
+use crate::{
+    operator::Operator,
+    trace,
+    world::{machine::Machine, network::Port},
+};
 
 /// Longer than any outage, so that no call of the SDK gives up.
 const CALL_DEADLINE: Duration = Duration::from_secs(900);
@@ -55,23 +60,14 @@ impl Workload {
         features: &[&'static dyn Feature],
     ) -> Result<Workload> {
         let (queue, host, api) = (unique("sim"), operator.host.clone(), operator.api()?);
-        let addresses: Vec<_> =
-            operator.world.machines.iter().map(|it| Port::Api.of(it.index).to_string()).collect();
-        let connect =
-            Client::connect(addresses).identity("simulation").queue(&queue).deadline(CALL_DEADLINE);
-        let client = connect.transport(move |endpoint| host.channel(endpoint)).await?;
+        let client = connect(operator.world.machines.iter(), &queue);
+        let client = client.transport(move |endpoint| host.channel(endpoint)).await?;
         let pairs = Arc::new(Pairs::prepare(&client, operator).await?);
 
         let mut worker = JoinSet::new();
         for polled in [queue.clone(), pairs.limited_queue()] {
-            let runs = Worker::new(&client, polled).threads(1).lockstep().on_error(|_| {});
-            let runs = runs.sticky_timeout(Duration::from_secs(2));
-            let runs = pairs.register(runs.workflow(ledger::ledger).workflow(timers::sleeper));
-            worker.spawn(async move {
-                if let Err(error) = runs.run_until(pending()).await {
-                    trace::violate(format_args!("a worker fails: {error}"));
-                }
-            });
+            let runs = Worker::new(&client, polled).workflow(ledger::ledger);
+            worker.spawn(run_worker(pairs.register(runs.workflow(timers::sleeper))));
         }
         let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
         let history = History::start(&client, &mut clients, &stop).await?;
@@ -144,6 +140,20 @@ impl Workload {
         tokio::try_join!(own, async { mix.await.context("the mixed workload") })?;
         ensure!(self.worker.try_join_next().is_none(), "a worker has exited");
         Ok(())
+    }
+}
+
+/// A client of these machines, which still needs its transport.
+fn connect<'a>(machines: impl Iterator<Item = &'a Arc<Machine>>, queue: &str) -> Connect {
+    let addresses = Vec::from_iter(machines.map(|it| Port::Api.of(it.index).to_string()));
+    Client::connect(addresses).identity("simulation").queue(queue).deadline(CALL_DEADLINE)
+}
+
+/// Runs a worker in step with the simulation, until the future is dropped.
+async fn run_worker(worker: Worker) {
+    let worker = worker.threads(1).lockstep().on_error(|_| {});
+    if let Err(error) = worker.sticky_timeout(Duration::from_secs(2)).run_until(pending()).await {
+        trace::violate(format_args!("a worker fails: {error}"));
     }
 }
 

@@ -6,6 +6,7 @@
 mod copies;
 pub(crate) mod machine;
 pub(crate) mod network;
+pub(crate) mod relay;
 
 use std::{
     fs, io,

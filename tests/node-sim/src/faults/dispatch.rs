@@ -1,4 +1,7 @@
-//! Activities on their way to workers: a backlog with one fault, and tasks that exhaust the memory.
+//! Activities on their way to workers: a backlog with one fault, polls on a silent node, and tasks
+//! that exhaust the memory.
+//!
+//! The polls here take no leases, like those of the official SDKs. So only the nodes can return a task.
 
 use std::{
     collections::BTreeMap,
@@ -27,18 +30,27 @@ use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::watch,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use tonic::{Code, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
-use super::{keep_down, links_to_peers, victim};
+use super::{LAPSE_WITHIN, keep_down, links_to_peers, victim};
 use crate::{
+    check::GivenUp,
     operator::Operator,
     plan::Step,
     trace,
-    workload::start_unattended,
-    world::{TICK, machine::Down, network::LinkFault},
+    workload::{
+        long::{LongWork, Repeats},
+        start_unattended,
+    },
+    world::{
+        TICK,
+        machine::{Down, Machine},
+        network::LinkFault,
+    },
 };
 
 /// Of each of two workflows.
@@ -47,7 +59,9 @@ const POLLS_PER_NODE: usize = 3;
 /// The fault begins when workers have received this many tasks.
 const FAULT_AFTER_TASKS: usize = 30;
 const FAULT_LASTS: Duration = Duration::from_secs(6);
-/// All tasks arrive within this time, which is far below their timeout.
+/// Longer than a long poll, and than any timeout of a call between nodes.
+const LONG_PARTITION_LASTS: Duration = Duration::from_secs(70);
+/// All tasks arrive within this time after a fault, which is far below their timeout.
 const RECEIVED_WITHIN: Duration = Duration::from_secs(90);
 const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(3_600);
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,26 +71,56 @@ const UNCONFIRMED_MAX: usize = 16;
 /// The start of a task is replicated within this time. Until then a fault may repeat it.
 const REPLICATED_WITHIN: Duration = Duration::from_millis(300);
 
+const PARKED_POLLS: usize = 16;
+/// A poll reaches its queue within this time.
+const PARKED_WITHIN: Duration = Duration::from_secs(1);
+/// Longer than an election.
+const FAILOVER_WITHIN: Duration = Duration::from_secs(4);
+/// Tasks pass the parked polls within this time, long before those end.
+const BYPASSED_WITHIN: Duration = Duration::from_secs(20);
+
 /// Together they exceed a namespace's share of the unread responses, at the least `memory_limit`.
 const LARGE_TASKS: usize = 30;
 const LARGE_INPUT_BYTES: usize = 2_000_000;
-/// Large tasks are written and dispatched within this time.
-const LARGE_POLL_TIMEOUT: Duration = Duration::from_secs(60);
+/// That of the SDKs. Large tasks are written and dispatched within it.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_PATH: &str = "/temporal.api.workflowservice.v1.WorkflowService/PollActivityTaskQueue";
 
 /// The times at which workers have received each activity, by workflow id and activity id.
 type Receipts = Mutex<BTreeMap<(String, String), Vec<Duration>>>;
 
-/// Invariants: no task waits for its timeout while its worker and that worker's node are alive and
-/// connected. A fault repeats few tasks, and none that has a single attempt.
 pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
-    let world = &operator.world;
-    let victim = victim(world, step);
+    let victim = victim(&operator.world, step);
     let is_killed = StdRng::seed_from_u64(step.seed).random_ratio(1, 3);
     trace::note(format_args!(
         "{step}: {victim} is {}",
         if is_killed { "killed" } else { "cut off" }
     ));
+    take_backlog(operator, victim, is_killed, FAULT_LASTS).await
+}
+
+/// Invariants: those of a backlog hold however long a node is cut off, and a worker that still reaches
+/// the other nodes keeps its tasks.
+pub(crate) async fn long_partition(operator: &Operator, step: &Step) -> Result<()> {
+    let victim = victim(&operator.world, step);
+    trace::note(format_args!("{step}: {victim} is cut off"));
+
+    let work = LongWork::start(operator).await?;
+    take_backlog(operator, victim, false, LONG_PARTITION_LASTS).await?;
+    work.conclude(operator, Repeats::Unrecorded).await
+}
+
+/// Invariants: no task waits for its timeout while its worker and that worker's node are alive and
+/// connected. A fault repeats few tasks, and none that has a single attempt. A partition makes no node
+/// give up a task.
+async fn take_backlog(
+    operator: &Operator,
+    victim: &Machine,
+    is_killed: bool,
+    fault_lasts: Duration,
+) -> Result<()> {
+    let world = &operator.world;
+    let given_up = GivenUp::measure(world)?;
 
     // The first workflow is in the shard of its queue.
     let queue = unique("backlog");
@@ -95,18 +139,18 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
         received(&receipts, FAULT_AFTER_TASKS).await;
         let began = trace::now();
         if is_killed {
-            keep_down(victim, Down::Killed, FAULT_LASTS).await;
+            keep_down(victim, Down::Killed, fault_lasts).await;
         } else {
             world
                 .network
-                .during((LinkFault::Hold, links_to_peers(world, victim)), FAULT_LASTS)
+                .during((LinkFault::Hold, links_to_peers(world, victim)), fault_lasts)
                 .await;
         }
         received(&receipts, 2 * ACTIVITIES).await;
         began
     };
     let began = tokio::select! {
-        began = timeout(RECEIVED_WITHIN, with_fault) => began,
+        began = timeout(fault_lasts + RECEIVED_WITHIN, with_fault) => began,
         (never, ..) = select_all(workers) => never,
     };
 
@@ -128,7 +172,51 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
         "one fault has repeated too much work: {} tasks",
         repeated.len()
     );
-    operator.repair().await
+    operator.repair().await?;
+    if is_killed { Ok(()) } else { given_up.check(world) }
+}
+
+/// Invariants: the polls on a node that has fallen silent get no task. All work finishes while that
+/// node stays silent, workers keep their tasks, and no node gives one up.
+pub(crate) async fn silent_node(operator: &Operator, step: &Step) -> Result<()> {
+    let world = &operator.world;
+    let victim = victim(world, step);
+    trace::note(format_args!("{step}: {victim} falls silent"));
+    let work = LongWork::start(operator).await?;
+    let given_up = GivenUp::measure(world)?;
+
+    let queue = unique("silent");
+    let api = operator.api_of([victim.index])?;
+    let mut parked = JoinSet::new();
+    for _ in 0..PARKED_POLLS {
+        let mut node = api.node(0);
+        let poll = with_deadline(activity_poll(&queue), LONG_POLL_TIMEOUT);
+        parked.spawn(async move { node.poll_activity_task_queue(poll).await });
+    }
+    sleep(PARKED_WITHIN).await;
+
+    world.network.begin(victim.silence());
+    let observed = sleep(LAPSE_WITHIN);
+    sleep(FAILOVER_WITHIN).await;
+
+    let others = world.deployed().map(|it| it.index).filter(|index| *index != victim.index);
+    let api = operator.api_of(others)?;
+    schedule(&api, &queue, vec![activity(&queue, 1); PARKED_POLLS]).await?;
+
+    let receipts = Receipts::default();
+    let workers =
+        (0..api.nodes()).map(|node| Box::pin(take_tasks(api.node(node), &queue, &receipts)));
+    let outcome = tokio::select! {
+        outcome = timeout(BYPASSED_WITHIN, received(&receipts, PARKED_POLLS)) => outcome,
+        (never, ..) = select_all(workers) => never,
+    };
+    outcome.context("a silent node swallows tasks")?;
+
+    observed.await;
+    work.conclude(operator, Repeats::Unrecorded).await?;
+    world.network.end(&victim.silence());
+    operator.repair().await?;
+    given_up.check(world)
 }
 
 /// Invariant: a task whose response a node drops for lack of memory returns to its queue, and is
@@ -189,7 +277,7 @@ async fn poll_and_read_late(
     client.ready().await.map_err(|error| Status::from_error(error.into()))?;
 
     // Unlike a unary call, this returns as soon as the headers have arrived.
-    let request = with_deadline(activity_poll(queue), LARGE_POLL_TIMEOUT);
+    let request = with_deadline(activity_poll(queue), LONG_POLL_TIMEOUT);
     let path = POLL_PATH.parse().expect("a valid path");
     let mut body =
         client.server_streaming(request, path, ProstCodec::default()).await?.into_inner();

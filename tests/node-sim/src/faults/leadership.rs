@@ -128,7 +128,7 @@ pub(crate) async fn busy_node(operator: &Operator, step: &Step) -> Result<()> {
 }
 
 /// The latest term of each shard.
-async fn terms(operator: &Operator) -> Result<BTreeMap<u64, u64>> {
+pub(super) async fn terms(operator: &Operator) -> Result<BTreeMap<u64, u64>> {
     let mut terms = BTreeMap::new();
     for (machine, status) in operator.statuses().await {
         for group in status.with_context(|| format!("{machine} does not respond"))?.groups {

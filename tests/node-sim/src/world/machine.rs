@@ -14,7 +14,7 @@ use std::{
 use everlog_common::{
     clock::{Clock, Nanos, nanos},
     config::Config,
-    metrics::HealthChecks,
+    metrics::{HealthChecks, Metrics},
     random,
 };
 use everlog_proto::api::enums::v1::IndexedValueType;
@@ -116,6 +116,7 @@ pub(crate) struct Process {
     pub(crate) started: Duration,
     /// The checks of `/readyz` and of `/clusterz`, once the node listens.
     pub(crate) health: Option<(HealthChecks, HealthChecks)>,
+    pub(crate) metrics: Option<Metrics>,
     pub(crate) store: Weak<Store>,
     /// Set once the process runs.
     pub(crate) runtime: Option<Handle>,
@@ -226,7 +227,7 @@ impl Machine {
     }
 
     /// The outage of a machine without power, which does not even close its connections.
-    fn silence(&self) -> Outage {
+    pub(crate) fn silence(&self) -> Outage {
         (LinkFault::Hold, self.network.links_from(&[self.index]))
     }
 
@@ -281,7 +282,8 @@ impl Machine {
             )
         };
         IS_KILLING.store(true, Ordering::Relaxed);
-        // The health checks have handles of the store, whose threads need their runtime to exit.
+        // The health checks and the metrics have handles of the store, whose threads need their
+        // runtime to exit.
         let runtime = process.as_ref().and_then(|process| process.runtime.clone());
         let entered = runtime.as_ref().map(Handle::enter);
         drop((process, entered));
@@ -348,6 +350,7 @@ impl Machine {
             self.state().store_key = node.store.key();
             if let Some(process) = &mut self.state().process {
                 process.health = Some((node.health.clone(), node.cluster_health.clone()));
+                process.metrics = Some(node.metrics.clone());
                 process.store = Arc::downgrade(&node.store);
             }
         };

@@ -215,12 +215,13 @@ impl Host {
         let host = self.clone();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
             let host = host.clone();
-            async move {
-                let (name, port) =
-                    (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
-                net::Network::connect(&host, name, port).await.map(TokioIo::new)
-            }
+            async move { host.dial(&uri).await.map(TokioIo::new) }
         }))
+    }
+
+    pub(super) async fn dial(&self, uri: &Uri) -> io::Result<Box<dyn Socket>> {
+        let (name, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+        net::Network::connect(self, name, port).await
     }
 
     /// Waits until a connection attempt gets an answer. turmoil would reject one that is lost, and
