@@ -8,7 +8,7 @@
 //!
 //! A campaign replaces the scenarios by one long measurement, such as the growth of the data.
 //!
-//! No number fails the task: a run passes if it could be measured without errors.
+//! A run passes if it could be measured without errors. Only `--faults` also fails on a number.
 
 use std::{
     fs,
@@ -26,6 +26,7 @@ use crate::{process::stream, tally::Tally, tasks::release, workspace::Workspace}
 mod aged;
 mod backlog;
 mod client;
+mod faults;
 mod growth;
 mod kind;
 mod load;
@@ -53,7 +54,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--runs N] [--idle N] [--idle-peers N]
                 [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
-                [--growth N | --upkeep GB | --overload | --aged [--workflows N]]
+                [--growth N | --upkeep GB | --overload | --aged [--workflows N] | --faults N [--seed N]]
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build the packages)
@@ -77,6 +78,8 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
   --aged       only: resume, back up and copy workflows that are 365 checkpoints old, and young ones
   --workflows  for --aged (default 200)
+  --faults     only: kill, freeze and cut off N nodes and workers; fails if a workflow stands still for 20 s
+  --seed       for --faults (default 1)
   --payload    of each workflow, for --size, --upkeep and --replace (default 8192), --turnover (4096),
                --growth and --backlog (128)
   --set        a configuration key of Everlog; can be repeated
@@ -96,6 +99,7 @@ struct Options {
     idle_peers: u64,
     campaign: Option<Campaign>,
     workflows: u64,
+    seed: u64,
     payload: Option<u64>,
     settings: Vec<String>,
     generators: Option<PathBuf>,
@@ -116,6 +120,7 @@ enum Campaign {
     Overload,
     Client,
     Aged,
+    Faults(u64),
 }
 
 /// The programs and the directory of a run. The directory is deleted on drop.
@@ -173,6 +178,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let bench = Bench { options, load, peers, server, data: workspace.path("target/bench-data") };
     let outcome = match bench.options.campaign {
         None => return scenarios(&bench, &mut page),
+        Some(Campaign::Faults(count)) => return faults::run(workspace, &bench, &mut page, count),
         Some(Campaign::Size(gigabytes)) => size::run(&bench, &mut page, gigabytes),
         Some(Campaign::Growth(workflows)) => growth::run(&bench, &mut page, workflows),
         Some(Campaign::Upkeep(gigabytes)) => upkeep::run(&bench, &mut page, gigabytes),
@@ -275,6 +281,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
         idle_peers: 2_000,
         campaign: None,
         workflows: 200,
+        seed: 1,
         payload: None,
         settings: Vec::new(),
         generators: None,
@@ -307,6 +314,8 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--client" => options.campaign = Some(Campaign::Client),
             "--aged" => options.campaign = Some(Campaign::Aged),
             "--workflows" => options.workflows = value()?.parse::<NonZero<u64>>()?.get(),
+            "--faults" => options.campaign = Some(Campaign::Faults(value()?.parse()?)),
+            "--seed" => options.seed = value()?.parse()?,
             "--idle" => options.idle = value()?.parse()?,
             "--idle-peers" => options.idle_peers = value()?.parse()?,
             "--servers" => {

@@ -3,6 +3,7 @@
 
 mod aged;
 mod bulk;
+mod faults;
 mod orders;
 mod overload;
 mod scale;
@@ -97,6 +98,8 @@ enum Scenario {
     Offer,
     /// A worker for those, which also runs activities that heartbeat.
     Heartbeat,
+    /// A worker only, for the workflows of `tests/load/faults`.
+    Squares,
     /// Starts of workflows with eight search attributes, most of which are then terminated.
     Orders,
     /// The first results of a `query`.
@@ -148,8 +151,10 @@ async fn main() -> anyhow::Result<()> {
         workflow_execution_retention_period: Some(Duration::from_hours(24).try_into()?),
         ..Default::default()
     };
-    if let Err(status) =
-        Client::connect(&options.address).await?.service().register_namespace(register).await
+    // This call is not retried, and a worker may start while leaders change.
+    if !matches!(options.scenario, Scenario::Squares)
+        && let Err(status) =
+            Client::connect(&options.address).await?.service().register_namespace(register).await
     {
         ensure!(status.code() == tonic::Code::AlreadyExists, status);
     }
@@ -208,6 +213,7 @@ async fn main() -> anyhow::Result<()> {
             overload::offer(&nodes, options.rate, options.plan.seconds, options.payload).await?
         }
         Scenario::Heartbeat => worker.run_during(overload::heartbeat(&client)).await??,
+        Scenario::Squares => faults::serve(&client).await?,
         Scenario::Orders => {
             let Options { plan, first, open_every, payload, .. } = options;
             orders::start(&client, plan, first, open_every, payload).await?

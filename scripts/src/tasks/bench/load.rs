@@ -24,7 +24,7 @@ use crate::{
 };
 
 const PACKAGES: [&str; 3] = ["tests/load", "tests/load/temporal", "tests/load/restate"];
-const OUR_GENERATOR: &str = "everlog-load";
+pub const OUR_GENERATOR: &str = "everlog-load";
 const IDLE_CONCURRENCY: &str = "64";
 /// A run times out below this many workflows per second.
 const WORKFLOWS_PER_SECOND_MIN: f64 = 50.0;
