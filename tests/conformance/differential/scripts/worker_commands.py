@@ -28,7 +28,8 @@ def running(t, **workers):
 def receive(t, worker, tasks, **fields):
     """Polls a control queue and responds. Records and returns the ids of the activities that are to be canceled."""
     queue = {"name": control_queue(t, worker), "kind": "TASK_QUEUE_KIND_WORKER_COMMANDS"}
-    polled = t.quiet("PollNexusTaskQueue", task_queue=queue, **fields)
+    # The first poll of a control queue ends the other polls of its identity, which all scripts would share.
+    polled = t.quiet("PollNexusTaskQueue", task_queue=queue, identity=f"{t.id}-{worker}", **fields)
     start = polled.request.start_operation
     ids = {task.task_token: task.activity_id for task in tasks}
     commands = ExecuteCommandsRequest.FromString(start.payload.data).commands

@@ -112,7 +112,7 @@ fn heartbeat_of_a_lapsed_attempt_stops_only_a_worker_that_reports() {
 }
 
 #[test]
-fn heartbeat_shows_that_an_attempt_of_an_official_sdk_is_in_hand() {
+fn heartbeat_shows_that_an_attempt_of_an_official_sdk_is_in_flight() {
     for (steps, leases_left, attempt) in [
         ("end-leases doubted", 0, 2),
         ("heartbeat w a; wait 1m; end-leases doubted", 1, 1),
